@@ -35,6 +35,15 @@ class Resources(BaseModel):
     """Whether the model runs in the job's own process instead of in workers, so that process gets `gpus`."""
 
 
+class Sharing(BaseModel):
+    """The outputs whose images a job's tars may refer to, instead of storing these images again."""
+
+    model_config = ConfigDict(frozen=True, extra="forbid")
+    folders: tuple[str, ...] = ()
+    is_forced: bool = False
+    """Whether even small tars and small datasets are shared."""
+
+
 class JobSpec(BaseModel, Generic[S]):
     """The complete description of one run of a job: its inputs, settings, output folder and resources.
 
@@ -66,6 +75,8 @@ class JobSpec(BaseModel, Generic[S]):
     """The URI of the table of images taken down with `nextscale forget`, or None if the home has none."""
     corrections: str | None = Field(default=None, exclude_if=lambda uri: uri is None)
     """The URI of the home's file of corrections, if the job applies them."""
+    sharing: Sharing | None = Field(default=None, exclude_if=lambda sharing: sharing is None)
+    """The stored images that the job may refer to, if it writes documents in a home that shares images."""
     settings: S
     resources: Resources = Resources()
     inference: Inference = Inference()

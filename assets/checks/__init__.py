@@ -10,6 +10,7 @@ fixes. Checks for a single family are declared next to its assets.
 
 from __future__ import annotations
 
+import io
 import json
 import math
 import sys
@@ -29,6 +30,8 @@ from nextscale.infra.files import storage
 from nextscale.infra.files.checked_tars import open_checked_tar
 from nextscale.infra.outputs.catalogue import CATALOGUE, RESTORED
 from nextscale.infra.outputs.manifest import Manifest, _read_manifests, read_manifest, read_table
+from nextscale.jobs.common.formats.tar_index import RESTORE, DamagedTarError, find_damaged, pack_files
+from nextscale.jobs.common.formats.tar_reader import CuratedTar
 from nextscale.jobs.common.vlm.review import review
 from nextscale.jobs.common.vlm.settings import Asked
 from nextscale.jobs.curate.pictures.thresholds import with_thresholds
@@ -124,19 +127,20 @@ class Published:
     @contextmanager
     def tar(self, path: str) -> Iterator[tarfile.TarFile]:
         """Open one of the output's tar files for reading, given its path relative to the output folder."""
+        tar = CuratedTar(self.folder, path)
         with (
-            storage.open_input(storage.join(self.folder, path)) as stream,
-            open_checked_tar(stream) as tar,
+            storage.open_input(tar.uri)
+            if storage.exists(tar.uri)
+            else io.BytesIO(pack_files(tar.iter_files())) as stream,
+            open_checked_tar(stream) as opened,
         ):
-            yield tar
+            yield opened
 
     def documents(self) -> Iterator[tuple[str, str, Row]]:
         """Yield the tar's path, the member name and the parsed JSON of each document in the output's tars."""
         for path in self.manifest.paths(".tar"):
-            with self.tar(path) as tar:
-                for member in tar:
-                    if member.name.endswith(".json"):
-                        yield path, member.name, json.loads(read_member(tar, member))
+            tar = CuratedTar(self.folder, path)
+            yield from ((path, one.name, json.loads(tar.read(one))) for one in tar.members if one.is_document)
 
 
 def read_member(tar: tarfile.TarFile, member: str | tarfile.TarInfo) -> bytes:
@@ -339,25 +343,31 @@ def _check_decodable(output: Published) -> Verdict:
     problems: list[str] = []
     opened, tars = 0, spread(output.manifest.paths(".tar"), DECODED)
     for path in tars:
-        with output.tar(path) as tar:
-            pictures = [member for member in tar if not member.name.endswith(".json")]
-            for member in spread(pictures, DECODED // len(tars)):
-                opened += 1
-                try:
-                    # Curation has already limited the number of pixels.
-                    decode_reduced(read_member(tar, member), 1, sys.maxsize)
-                except DecodeError as error:
-                    problems.append(f"{path}: {member.name} does not decode: {error.detail}")
+        tar = CuratedTar(output.folder, path)
+        for member in spread([one for one in tar.members if not one.is_document], DECODED // len(tars)):
+            opened += 1
+            try:
+                # Curation has already limited the number of pixels.
+                decode_reduced(tar.read(member), 1, sys.maxsize)
+            except DecodeError as error:
+                problems.append(f"{path}: {member.name} does not decode: {error.detail}")
+            except DamagedTarError as error:
+                problems.append(str(error))
     return no_problems(problems, f"{opened} images decode", opened=opened)
 
 
 def _documents(output: Published) -> Verdict:
     expected = {f"{value:016x}.json" for value in output.kept()["sample_id"].to_pylist()}
     found: Counter[str] = Counter()
-    for path in output.manifest.paths(".tar"):
-        with output.tar(path) as tar:
-            found.update(name for name in tar.getnames() if name.endswith(".json"))
-    problems = [f"document {name} is not published" for name in sorted(expected - found.keys())]
+    problems, sizes = [], dict[str, int]()
+    for file in (one for one in output.manifest.files if one.path.endswith(".tar")):
+        tar = CuratedTar(output.folder, file.path)
+        found.update(one.name for one in tar.members if one.is_document)
+        sizes |= tar.index.tars if tar.index else {}
+        if tar.index and tar.index.identity != file.identity:
+            problems.append(f"{file.path} is not the tar that its worker has reported")
+    problems += [f"{uri} is missing or damaged. {RESTORE}" for uri in sorted(find_damaged(sizes))]
+    problems += [f"document {name} is not published" for name in sorted(expected - found.keys())]
     problems += [f"document {name} is published but not kept" for name in sorted(found.keys() - expected)]
     problems += [f"document {name} is published {n} times" for name, n in found.items() if n > 1]
     number = found.total()

@@ -21,7 +21,6 @@ from nextscale.assets.checks import (
     Row,
     Verdict,
     no_problems,
-    read_member,
     spread,
     thresholds_hold,
 )
@@ -38,6 +37,7 @@ from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.manifest import read_table
+from nextscale.jobs.common.formats.tar_reader import CuratedTar
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.vlm.settings import SPEED_ONLY, SourceText, VlmSettings
 from nextscale.jobs.curate.edit.changes import COLUMNS, explain_excess_change
@@ -72,6 +72,7 @@ _TASK_CORRECTION = "instructions that ask for other tones, blur or a shift of th
 
 DROPPED = "data/dropped.parquet"
 
+_COMPARED_TARS = 8
 COMPARED = 64
 """The maximum number of synthetic edits per tar whose two images a check compares. They are evenly spaced."""
 
@@ -353,15 +354,15 @@ def _check_changed(output: Published) -> Verdict:
         if row["changed"] < least
     ]
     compared = 0
-    for path in output.manifest.paths(".tar"):
-        with output.tar(path) as tar:
-            names = [name for name in tar.getnames() if name.endswith(".json")]
-            for name in spread(names, COMPARED):
-                segments = json.loads(read_member(tar, name))["segments"]
-                before, after = (read_member(tar, s["member"]) for s in segments if s["kind"] == "image")
-                compared += 1
-                if problem := _difference_problem(before, after):
-                    problems.append(f"{path}: {name} {problem}")
+    for path in spread(output.manifest.paths(".tar"), _COMPARED_TARS):
+        tar = CuratedTar(output.folder, path)
+        members = {one.name: one for one in tar.members}
+        for document in spread([one for one in tar.members if one.is_document], COMPARED):
+            segments = json.loads(tar.read(document))["segments"]
+            before, after = (tar.read(members[s["member"]]) for s in segments if s["kind"] == "image")
+            compared += 1
+            if problem := _difference_problem(before, after):
+                problems.append(f"{path}: {document.name} {problem}")
     fine = f"{len(rows)} edits change at least {least:.2%} of their pixels; {compared} were compared"
     return no_problems(problems, fine, kept=len(rows), compared=compared)
 

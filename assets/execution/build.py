@@ -53,6 +53,9 @@ from nextscale.assets.home.history.causes import why_outdated
 from nextscale.assets.home.history.origins import find_origin, record, remember
 from nextscale.assets.home.history.repeats import refuse_repeat
 from nextscale.assets.home.history.resumed import find_inherited_inputs
+from nextscale.assets.home.images.moving import wait_for_images
+from nextscale.assets.home.images.restoring import find_unreadable_tars, mend_earlier_outputs
+from nextscale.assets.home.images.sharing import plan_sharing
 from nextscale.assets.home.incomplete_outputs import is_incomplete, reopen
 from nextscale.assets.home.locate import Locator, Place, describe, find_drops, input_partitioning
 from nextscale.assets.home.project import Project
@@ -190,6 +193,7 @@ def _materialize(
     asset: JobAsset, project: Project, context: dg.AssetExecutionContext
 ) -> dg.MaterializeResult[None]:
     """Run one Dagster step: locate the output, build it unless it is finished, and check it."""
+    wait_for_images(project.home, context.log.info)
     start = time.monotonic()
     partition = str(context.partition_key) if context.has_partition_key else None
     records = InstanceRecords(project, context.instance)
@@ -206,6 +210,8 @@ def _materialize(
     passed = all(verdict.passed for check, verdict in verdicts if check.blocks)
     if passed:
         place.freeze(project.home)
+        if not find_unreadable_tars(replace(place, find=lambda _: manifest)):
+            mend_earlier_outputs(place, project.home)
     if passed and project.on_result:
         seconds = time.monotonic() - start
         project.on_result(StageResult(asset.key, partition, manifest.counts, seconds, reused, place.folder))
@@ -235,7 +241,11 @@ def _prepare_output(
     place = locator.place(key, partition)
     locator.remember()
     remember(project, drops)
-    if is_incomplete(place.manifest) and place.folder not in project.settled:
+    if lost := sorted(set(find_unreadable_tars(place).values())):
+        more = f" and {len(lost) - 1:,} more files" if len(lost) > 1 else ""
+        context.log.warning(message := f"restoring missing or damaged images of {lost[0]}{more}")
+        storage.warn_once(message)
+    if lost or (is_incomplete(place.manifest) and place.folder not in project.settled):
         with _lock_output(spec_of(place, project), project, context.instance, context.log.info):
             place = reopen(place, project)
     if not place.manifest:
@@ -327,7 +337,9 @@ def _prepare_job(
     add_missing_contents(project.home, asset.key, place.partition)
     record(project, place, models)
     earlier, forgotten = earlier_outputs(place, project, models), update_signatures(project.home)
-    return job, spec.model_copy(update={"earlier": earlier, "forgotten": forgotten})
+    return job, spec.model_copy(
+        update={"earlier": earlier, "forgotten": forgotten, "sharing": plan_sharing(place, project)}
+    )
 
 
 def _inspect_training_data(

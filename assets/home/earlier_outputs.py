@@ -43,9 +43,11 @@ def earlier_outputs(place: Place, project: Project, revisions: Mapping[str, str]
         or not asset.area.startswith(("curated/", "tokens/"))
     ):
         return ()
-    own, *others = (asset.folder(project.home, one, "") for one in _nearby_partitions(place))
+    own, *others = (asset.folder(project.home, one, "") for one in list_nearby_partitions(place))
     # On a first run, each drop has at most its current output, so there is nothing to reuse.
-    if not _outputs(own, place) and (not others or len(storage.list_folders(others[0])) < _OUTPUTS_PER_DROP):
+    if not list_other_outputs(own, place) and (
+        not others or len(storage.list_folders(others[0])) < _OUTPUTS_PER_DROP
+    ):
         return ()
     now = origin_of(place, project.recipe, project.home)
     wanted = _reuse_key(now, project)
@@ -57,7 +59,7 @@ def earlier_outputs(place: Place, project: Project, revisions: Mapping[str, str]
     return tuple(
         one
         for area in (own, *others)
-        for one in islice(filter(fits, _outputs(area, place)), _OUTPUTS_PER_DROP)
+        for one in islice(filter(fits, list_other_outputs(area, place)), _OUTPUTS_PER_DROP)
     )
 
 
@@ -73,23 +75,21 @@ def _find_earlier_packs(place: Place, project: Project) -> tuple[str, ...]:
 
     wanted = identify_split(origin_of(place, project.recipe, project.home))
     areas = [one.rpartition("/")[0] for one in (place.folder, locate_remains(place.folder)) if wanted[0]]
-    folders = (one for area in areas for one in _outputs(area, place))
+    folders = (one for area in areas for one in list_other_outputs(area, place))
     return tuple(one for one in folders if identify_split(find_origin(project, one)) == wanted)
 
 
-def _nearby_partitions(place: Place) -> list[str | None]:
+def list_nearby_partitions(place: Place, distance: int = _MAX_DROP_DISTANCE) -> list[str | None]:
     """Return an output's partition key, followed by the keys of the neighbouring drops, nearest first."""
     if not place.asset.partitioning.startswith("drop"):
         return [place.partition]
     drop, separator, level = str(place.partition).partition(SEPARATOR)
     family, _, number = drop.rpartition("-")
-    numbers = (
-        int(number) + step for step in sorted(range(-_MAX_DROP_DISTANCE, _MAX_DROP_DISTANCE + 1), key=abs)
-    )
+    numbers = (int(number) + step for step in sorted(range(-distance, distance + 1), key=abs))
     return [f"{family}-{one:04d}{separator}{level}" for one in numbers if one >= 0]
 
 
-def _outputs(area: str, but: Place) -> list[str]:
+def list_other_outputs(area: str, but: Place) -> list[str]:
     """Return the folders of the finished outputs in `area`, newest first, except the folder of `but`."""
     folders = (storage.join(area, name) for name in storage.list_folders(area))
     manifests = {one: storage.join(one, MANIFEST) for one in folders if one != but.folder}

@@ -1,17 +1,20 @@
 """This module detects and reopens outputs that are usable but incomplete.
 
 An output is incomplete if a model was unavailable to its job, or if source files changed while the job ran.
+An output whose images are lost is reopened in the same way.
 """
 
 from __future__ import annotations
 
 from dataclasses import replace
 
+from nextscale.assets.home.images.moving import SUMMARY, lock_images, release_outputs
+from nextscale.assets.home.images.restoring import find_unreadable_tars
 from nextscale.assets.home.locate import Place
 from nextscale.assets.home.project import Project
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import SOURCE_CHANGED
-from nextscale.infra.outputs.manifest import UNAVAILABLE, Manifest
+from nextscale.infra.outputs.manifest import UNAVAILABLE, Manifest, Output
 
 
 def is_incomplete(manifest: Manifest | None) -> bool:
@@ -25,19 +28,26 @@ def is_incomplete(manifest: Manifest | None) -> bool:
 def reopen(place: Place, project: Project) -> Place:
     """Mark a finished output as unfinished by deleting its manifest, and return a fresh copy of its `Place`.
 
-    The job then resumes with the work units that have no receipt. If source files changed, all units are
-    repeated, because a record that has reappeared may shift the other records.
+    The job then resumes with the work units that have no receipt, or whose images are lost. If source files
+    changed, all units are repeated, because a record that has reappeared may shift the other records.
 
     The caller must hold the output's lock. If another process has reopened or completed the output since
     `place` was read, nothing is deleted.
     """
     project.forget_manifest(place.folder)
     place = replace(place, find=project.find_manifest)
-    if place.manifest is None or not is_incomplete(place.manifest):
+    unreadable, output = find_unreadable_tars(place), Output(place.folder)
+    if place.manifest is None or not (unreadable or is_incomplete(place.manifest)):
         return place
+    for receipt in output.receipts().values() if unreadable else ():
+        if any(file.path in unreadable for file in receipt.files):
+            output.forget_unit(receipt.unit)
+    storage.remove(storage.join(place.folder, SUMMARY))
     is_from_changed_files = SOURCE_CHANGED in place.manifest.metadata
     # Remove the receipts before the manifest. Otherwise a kill in between would let the job resume from them.
     if is_from_changed_files:
+        with lock_images(project.home):
+            release_outputs(project.home, [place.folder])
         storage.remove(storage.join(place.folder, "units"))
     project.remove_manifest(place.folder)
     if is_from_changed_files:

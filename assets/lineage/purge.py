@@ -18,6 +18,7 @@ from dataclasses import replace
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from nextscale.assets.home.images.moving import release_outputs, remove_documents
 from nextscale.assets.home.locate import Place
 from nextscale.assets.lineage.home import input_folders
 from nextscale.infra.families import SOURCE_SPECS
@@ -26,6 +27,7 @@ from nextscale.infra.files.checked_tars import open_checked_tar
 from nextscale.infra.outputs.catalogue import CATALOGUE, count_rows
 from nextscale.infra.outputs.document import format_id
 from nextscale.infra.outputs.manifest import MANIFEST, FileEntry, Output, read_table
+from nextscale.jobs.common.formats.tar_index import INDEX, with_suffix
 from nextscale.jobs.curate.forgotten import REASON
 from nextscale.jobs.ingest.sources.fetched import pictures_tar
 from nextscale.jobs.ingest.sources.shards import publish_shards, read_shards
@@ -42,6 +44,8 @@ _OUTPUT = re.compile(r".+?/[0-9a-f]{16}(?=/)")
 
 def purge(home: str, places: Sequence[Place], ids: Collection[int]) -> tuple[list[Place], set[str]]:
     """Delete the images, thumbnails, embeddings and tokens of some samples, and the previews that show them.
+
+    The bytes of shared images stay in `shared-images/` until the caller has run `compact_images`.
 
     Args:
         places: all outputs of the home, in dependency order.
@@ -75,6 +79,7 @@ def purge(home: str, places: Sequence[Place], ids: Collection[int]) -> tuple[lis
     stages = storage.list_folders(storage.join(home, "evals"))
     evaluations = [f"evals/{stage}/{name}" for stage in stages for name in ("families", "overview")]
     remove_unfinished(home, "curated", "tokens", *evaluations)
+    remove_documents(home, set(map(format_id, ids)))
     # The entries in this cache are named by a hash of their pixels, so they cannot be looked up by id.
     storage.remove(storage.join(home, "cache", "latents-1"))
     return list(touched.values()), incomplete
@@ -88,9 +93,11 @@ def remove_unfinished(home: str, *areas: str) -> None:
     for area in areas:
         uris = {file.uri for file in storage.list_files(storage.join(home, area))}
         paths = {found[0] for uri in uris if (found := _OUTPUT.match(uri.removeprefix(f"{home}/")))}
-        for path in paths:
-            if storage.join(home, path, MANIFEST) not in uris and "/fetched/" not in path:
-                storage.remove(storage.join(home, path))
+        folders = (storage.join(home, path) for path in paths if "/fetched/" not in path)
+        unfinished = [one for one in folders if storage.join(one, MANIFEST) not in uris]
+        release_outputs(home, unfinished)
+        for folder in unfinished:
+            storage.remove(folder)
 
 
 def _names_in(place: Place, ids: pa.Array) -> set[str]:
@@ -174,7 +181,7 @@ def _remove_downloads(output: Output, ledger: pa.Table) -> Iterable[FileEntry]:
 
 
 def _strip(place: Place, ids: pa.Array) -> None:
-    """Delete the samples from an output's tars and tables.
+    """Delete the samples from an output's tables, and from its tars that have no index.
 
     Catalogues keep these rows, but their binary columns are cleared.
     """
@@ -187,12 +194,18 @@ def _strip(place: Place, ids: pa.Array) -> None:
         else:
             output.publish_table(path, table.filter(pc.invert(chosen)))
     for path in place.manifest.paths(".tar"):
-        if stored := find_stored_tar(place.folder, path):
+        if not _has_index(place.folder, path) and (stored := find_stored_tar(place.folder, path)):
             _strip_tar(storage.join(place.folder, stored), storage.join(place.folder, path + _PURGED), keys)
+
+
+def _has_index(folder: str, path: str) -> bool:
+    return storage.exists(storage.join(folder, with_suffix(path, INDEX)))
 
 
 def find_stored_tar(folder: str, path: str) -> str | None:
     """Return the path of an output's tar, or of what a purge has left of it, or None if both are missing."""
+    if _has_index(folder, path):
+        return path
     return next((one for one in (path, path + _PURGED) if storage.exists(storage.join(folder, one))), None)
 
 

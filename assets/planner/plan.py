@@ -29,6 +29,7 @@ from nextscale.assets.execution.sources import report_drops
 from nextscale.assets.graph import families_read, job_assets
 from nextscale.assets.home.checked_output import build_checked_output
 from nextscale.assets.home.dagster_records import CHECKS_TAG, InstanceRecords, Records
+from nextscale.assets.home.images.restoring import find_unreadable_tars
 from nextscale.assets.home.incomplete_outputs import is_incomplete
 from nextscale.assets.home.locate import Locator, Place, current_drops, describe, find_drops
 from nextscale.assets.home.pinned_listings import pin_listings
@@ -159,7 +160,9 @@ def _find_usable(
     for asset in assets:
         place = locator.find(asset.key, partition)
         # An incomplete output is built again in place, which may change the outputs after it.
-        if (place and is_incomplete(place.manifest)) or not repeated.isdisjoint(asset.inputs):
+        if (
+            place and (is_incomplete(place.manifest) or find_unreadable_tars(place))
+        ) or not repeated.isdisjoint(asset.inputs):
             repeated.add(asset.key)
         usable[asset.key] = (
             asset.key not in repeated and status_of(records, locator, asset, partition).is_usable

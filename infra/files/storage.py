@@ -350,6 +350,22 @@ def publish_parts(uri: str, parts: Sequence[bytes | memoryview]) -> None:
         _guard(uri, lambda _fs, path: _publish_local(Path(path), parts))
 
 
+def copy(source: str, target: str) -> None:
+    """Copy a file that never changes within one store, atomically: by a hard link, or inside the bucket."""
+    if is_remote(target):
+        _guard(source, lambda fs, path: fs.cp_file(path, target.partition("://")[2]))
+        return
+    temporary = Path(target).with_name(f"{TEMPORARY_PREFIX}{secrets.token_hex(8)}")
+    try:
+        temporary.parent.mkdir(parents=True, exist_ok=True)
+        os.link(source, temporary)
+    except OSError:
+        publish_parts(target, [read_bytes(source)])
+    else:
+        temporary.replace(target)
+        temporary.unlink(missing_ok=True)  # A rename does nothing if both names are links to one file.
+
+
 def remove(uri: str) -> None:
     """Remove a file, or a folder with everything below it, if it exists."""
 

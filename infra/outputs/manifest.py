@@ -19,11 +19,12 @@ import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
+from operator import not_
 from typing import IO, Any
 
 import pyarrow as pa
 import pyarrow.parquet as pq
-from pydantic import BaseModel, ConfigDict, ValidationError
+from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
@@ -38,7 +39,8 @@ UNAVAILABLE = "unavailable"
 
 While that list is not empty, every run tries the job again.
 """
-SCHEMA_VERSION = 1
+SCHEMA_VERSION = 2
+"""The newest manifest format. Only a manifest with the column `content` has it, and others have format 1."""
 _RECEIPT_FORMAT = 1
 """The newest receipt format that this release reads.
 
@@ -58,7 +60,15 @@ class FileEntry(BaseModel):
     path: str
     bytes: int
     sha256: str
+    """The checksum of the file. It is empty for a shared tar, which exists only as an index."""
     rows: int = 0
+    content: str = Field(default="", exclude_if=not_)
+    """A hash of a curated tar's documents and images, which is equal for a whole and a shared tar."""
+
+    @property
+    def identity(self) -> str:
+        """The hash that stands for the file in its output's hash."""
+        return self.content or self.sha256
 
 
 class Receipt(BaseModel):
@@ -91,8 +101,8 @@ class Manifest(BaseModel):
 
         Dagster uses it as the asset's data version.
         """
-        body = {"files": [f.model_dump() for f in self.files], "counts": self.counts.model_dump()}
-        return digest(body)
+        files = [{"path": f.path, "bytes": f.bytes, "sha256": f.identity, "rows": f.rows} for f in self.files]
+        return digest({"files": files, "counts": self.counts.model_dump()})
 
     def paths(self, suffix: str) -> list[str]:
         """Return the relative paths of the output's files that end in `suffix`, in the manifest's order."""
@@ -186,7 +196,9 @@ class Output:
         """Remove leftover temporary files and write the manifest, which marks the output as finished."""
         storage.clear_unfinished(self.uri)
         table = pa.Table.from_pylist([f.model_dump() for f in manifest.files], schema=_FILE_SCHEMA)
-        header = manifest.model_dump(mode="json", exclude={"files"}) | {"schema_version": SCHEMA_VERSION}
+        header = manifest.model_dump(mode="json", exclude={"files"}) | {"schema_version": 1}
+        if any(contents := [file.content for file in manifest.files]):
+            table, header["schema_version"] = table.append_column("content", [contents]), SCHEMA_VERSION
         table = table.replace_schema_metadata({_KEY: json.dumps(header, sort_keys=True).encode()})
         storage.publish_bytes(storage.join(self.uri, MANIFEST), table_bytes(table))
         return manifest

@@ -16,7 +16,8 @@ from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.outputs.document import Document, Family, format_id, sample_id
 from nextscale.infra.outputs.manifest import FileEntry, Output
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.common.formats.curated_tars import Media, iter_unit, tar_bytes
+from nextscale.jobs.common.formats.curated_tars import Media, iter_unit
+from nextscale.jobs.common.formats.tar_writer import publish_documents
 from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.common.vlm.question import Question
 from nextscale.jobs.common.vlm.settings import VlmSettings
@@ -112,9 +113,10 @@ class Asker(VlmWorker[str]):
                     row["sample_id"] = documents[-1][0].sample_id
             rows.append(row)
         table = pa.Table.from_pylist(rows, schema=self.schema)
-        data = tar_bytes(redact_documents(documents, self._redact))
         entries = (
-            self._output.publish(f"data/{unit.name}.tar", data, len(documents)),
+            publish_documents(
+                self._output, f"data/{unit.name}.tar", redact_documents(documents, self._redact)
+            ),
             self._output.publish_table(f"data/{unit.name}.rows.parquet", table),
         )
         return UnitResult(table, entries)

@@ -20,7 +20,8 @@ from nextscale.infra.outputs.manifest import Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.charts.bars import FunnelStage, funnel
 from nextscale.jobs.common.charts.sheets import contact_sheet
-from nextscale.jobs.common.formats.curated_tars import Media, first_picture, iter_unit
+from nextscale.jobs.common.formats.curated_tars import Media, first_picture
+from nextscale.jobs.common.formats.tar_reader import CuratedTar
 from nextscale.jobs.curate.catalogue import kept_rows
 
 Row = dict[str, Any]
@@ -95,7 +96,7 @@ def show_documents(
         id_ = pair[0].sample_id
         return hashlib.sha256(str(id_).encode()).digest(), id_
 
-    documents = (pair for tar in tars for pair in iter_unit(output.uri, tar))
+    documents = (pair for tar in tars for pair in CuratedTar(output.uri, tar))
     wanted = (pair for pair in documents if pair[1] and task in (None, pair[0].metadata.get("task")))
     if chosen := heapq.nsmallest(SHEET_DOCUMENTS, wanted, key=by_lot):
         images = [first_picture(document, media) for document, media in chosen]

@@ -26,6 +26,7 @@ from nextscale.jobs.common.vlm.transcript import Transcript
 from nextscale.jobs.common.vlm.usage import Usage, merge_usage
 from nextscale.jobs.common.vlm.worker_count import limit_workers_to_memory
 from nextscale.jobs.curate.catalogue import read_parts
+from nextscale.jobs.curate.sharing import open_output
 
 Payload = TypeVar("Payload")
 
@@ -102,7 +103,7 @@ def run_vlm_units(
     Raises:
         UserError: a model is not available.
     """
-    output, records = Output(spec.output), sum(unit.size for unit in units) if asked is None else asked
+    output, records = open_output(spec, report), sum(unit.size for unit in units) if asked is None else asked
     resources = limit_workers_to_memory(spec.resources, *models, records=records) if units else spec.resources
     receipts = run_units(output, units, worker, report, resources, arguments=(output, *arguments), noun=noun)
     files = [file for receipt in receipts for file in receipt.files]

@@ -31,7 +31,7 @@ from nextscale.infra.outputs.manifest import Manifest, Output, Receipt, read_tab
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.charts.bars import bar_chart
 from nextscale.jobs.common.charts.sheets import SampleRow, sample_grid
-from nextscale.jobs.common.formats.curated_tars import iter_unit
+from nextscale.jobs.common.formats.tar_reader import CuratedTar
 from nextscale.jobs.common.media.images import fit_to
 from nextscale.jobs.curate.catalogue import kept_rows
 from nextscale.jobs.curate.edit.in_context import Pair, parts_of
@@ -128,9 +128,9 @@ def _cases(folder: str, settings: InContextSettings, seed: int) -> list[_Case]:
     for row in filter(None, (*queries, *others)):
         wanted[row["unit"]].add(row["sample_id"])
     found = {
-        document.sample_id: (document, media)
+        document.sample_id: (document, dict(media))
         for unit, ids in wanted.items()
-        for document, media in iter_unit(folder, f"data/{unit}.tar")
+        for document, media in CuratedTar(folder, f"data/{unit}.tar")
         if document.sample_id in ids
     }
     return [

@@ -25,6 +25,7 @@ from nextscale.infra.outputs.document import format_id, parse_id
 from nextscale.infra.outputs.manifest import _read_manifests, read_manifest, read_table
 from nextscale.infra.outputs.splits import SPLIT, VALIDATION
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.common.formats.tar_index import mark_damaged
 from nextscale.jobs.common.formats.token_readers import damage_named
 from nextscale.jobs.common.media.images import DecodeError, decode, fit_to
 from nextscale.jobs.curate.corrections.settings import captioned_folders
@@ -63,6 +64,7 @@ class RealImage:
         try:
             image = decode(storage.read_range(self.tar, self.offset, self.bytes), self.pixels)
         except DecodeError as error:
+            mark_damaged(self.tar)
             what = f"image {self.sample_id} is damaged ({error.detail})"
             raise UserError(what, self.tar, "Remove its folder and run again") from error
         return fit_to(image, schedule)

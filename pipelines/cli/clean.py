@@ -12,7 +12,8 @@ from nextscale.infra.errors import UserError
 from nextscale.pipelines.cli.options import HomeOption, ask_confirmation
 
 if TYPE_CHECKING:
-    from nextscale.pipelines.workspace.disk_usage import Usage
+    from nextscale.pipelines.workspace.cleaning import CleaningPlan
+    from nextscale.pipelines.workspace.home import Workspace
     from nextscale.pipelines.workspace.stored_model import StoredModel
 
 
@@ -40,13 +41,29 @@ def clean(
     dry_run: Annotated[bool, typer.Option("--dry-run", help="Only list what would be removed.")] = False,
     yes: Annotated[bool, typer.Option("--yes", help="Do not ask for confirmation.")] = False,
     home: HomeOption = None,
+    prune_images: Annotated[
+        bool,
+        typer.Option(
+            "--prune-images",
+            help="Let earlier models, except pinned models, give up the images that have left the dataset. "
+            "The models keep their lineage and their texts.",
+        ),
+    ] = False,
+    compact: Annotated[
+        bool,
+        typer.Option(
+            "--compact",
+            help="Rewrite every shared tar with an unused image, not only the mostly unused tars.",
+        ),
+    ] = False,
 ) -> None:
     """Show a home's disk usage, and delete the outputs that nothing needs, after confirmation.
 
     The command keeps every output that the current recipe uses. It also keeps every model that you do not
     name, with its tokenizer, its evaluations, the models that it started from, and the data that `trace`
     needs. A model that `nextscale label --pin` has pinned is never removed, and neither are its checkpoints.
-    Of the caches, only the latents that a GPU has computed are removed.
+    Of the caches, only the latents that a GPU has computed are removed. Images that outputs share stay
+    as long as any kept output uses them.
 
     A removed model no longer appears in any record's lineage, even if you have exported it. If the command is
     interrupted, run it again.
@@ -55,52 +72,57 @@ def clean(
 
     - `nextscale clean`: remove the stale outputs that no model was trained on
     - `nextscale clean finetune/4f0c2a19`: also remove this model, and the outputs that only it needs
-    - `nextscale clean --stale --checkpoints`: free as much space as possible
+    - `nextscale clean --prune-images`: keep all models, but only the images of the current dataset
+    - `nextscale clean --stale --checkpoints --compact`: free as much space as possible
     """
+    from nextscale.assets.home.images import moving
     from nextscale.pipelines.workspace import disk_usage
-    from nextscale.pipelines.workspace.experiments import find_winners
+    from nextscale.pipelines.workspace.cleaning import plan_cleaning
     from nextscale.pipelines.workspace.home import resume
-    from nextscale.pipelines.workspace.labels import remove_labels
-    from nextscale.pipelines.workspace.resolve import choose_model, stored_models
 
     workspace = resume(home)
-    named = [choose_model(workspace, name, None, finished=False) for name in models or ()]
+    named = _choose_models(workspace, models or ())
+
+    def survey() -> CleaningPlan:
+        if not dry_run:
+            disk_usage.require_idle(workspace)
+        return plan_cleaning(
+            resume(home), named, stale=stale, checkpoints=checkpoints, prune=prune_images, compact=compact
+        )
+
+    shown = None
+    if dry_run or not yes:
+        _show(workspace.home, shown := survey())
+        if dry_run or not (shown.is_empty or ask_confirmation("Remove them?", "clean")):
+            return
+    workspace.require_writable()
+    # A run that starts after the survey waits for this lock.
+    with moving.lock_images(workspace.home):
+        plan = survey()
+        if shown is None:
+            _show(workspace.home, plan)
+        elif (plan.folders, plan.pruning) != (shown.folders, shown.pruning):
+            raise UserError(
+                "the home has changed since the list was made", workspace.home, "Run the command again"
+            )
+        if stale:
+            _pin_best(workspace.home, plan.models, plan.folders)
+        plan.apply()
+    if not plan.is_empty:
+        print(f"removed {_size(plan.freed)}")
+
+
+def _choose_models(workspace: Workspace, names: Sequence[str]) -> list[StoredModel]:
+    from nextscale.pipelines.workspace.resolve import choose_model
+
+    named = [choose_model(workspace, name, None, finished=False) for name in names]
     if whole := next((one for one in named if one.step), None):
         raise UserError(
             "is a checkpoint, not a model", whole.name, "Use --checkpoints, or leave out the step"
         )
     if pinned := next((one for one in named if one.label.pinned), None):
         raise UserError("is pinned", pinned.title, f"Unpin it first: nextscale label {pinned.name} --unpin")
-
-    def survey() -> tuple[list[StoredModel], Usage, list[str]]:
-        if not dry_run:
-            disk_usage.require_idle(workspace)
-        now = resume(home)
-        found, usage = stored_models(now), disk_usage.usage_of(now.home)
-        unwanted = {one.place.folder for one in found} - find_winners(now.home, found) if stale else set()
-        unwanted |= {one.place.folder for one in named}
-        unwanted -= {one.place.folder for one in found if one.label.pinned}
-        return found, usage, disk_usage.find_removable(now, usage, found, unwanted, checkpoints)
-
-    found, usage, folders = survey()
-    if needed := next((one for one in named if one.place.folder not in folders), None):
-        what = (
-            "the home's recipe uses it" if needed.stored.is_current else "a variant or another model needs it"
-        )
-        raise UserError(what, needed.name, "Leave it out; `nextscale trace` shows what starts from it")
-    _show(workspace.home, found, usage, folders)
-    if not folders or dry_run or not (yes or ask_confirmation("Remove them?", "clean")):
-        return
-    if not yes and survey()[2] != folders:
-        raise UserError(
-            "the home has changed since the list was made", workspace.home, "Run the command again"
-        )
-    if stale:
-        _pin_best(workspace.home, found, folders)
-    for folder in folders:
-        disk_usage.remove(folder)
-    remove_labels(workspace.home, folders)
-    print(f"removed {_size(usage.of(folders))}")
+    return named
 
 
 def _pin_best(home: str, models: Sequence[StoredModel], folders: Collection[str]) -> None:
@@ -115,12 +137,13 @@ def _pin_best(home: str, models: Sequence[StoredModel], folders: Collection[str]
             print(f"pinned {model.name}, which has the lowest held-out loss of its group")
 
 
-def _show(home: str, models: Sequence[StoredModel], usage: Usage, folders: Collection[str]) -> None:
+def _show(home: str, plan: CleaningPlan) -> None:
     from rich.markup import escape
 
     from nextscale.pipelines.api.console import make_console, start_table
     from nextscale.pipelines.workspace.experiments import find_winners
 
+    models, usage, folders, images = plan.models, plan.usage, plan.folders, plan.images
     table = start_table(("output", "state"), ("size", "in checkpoints", "to remove"))
     rows: dict[tuple[str, str], list[str]] = defaultdict(list)
     best = find_winners(home, models)
@@ -134,11 +157,23 @@ def _show(home: str, models: Sequence[StoredModel], usage: Usage, folders: Colle
         ].append(folder)
     for (name, state), some in rows.items():
         going = [one for one in folders if any(f"{one}/".startswith(f"{output}/") for output in some)]
-        sizes = usage.of(some), sum(map(usage.of_checkpoints, some)), usage.of(going)
+        sizes = usage.of(some), sum(map(usage.of_checkpoints, some)), plan.measure_freed(going)
         table.add_row(escape(name), state, *(_size(one) if one else "" for one in sizes))
+    if images.outside_outputs or images.freed_elsewhere:
+        sizes = images.outside_outputs, 0, plan.freed - plan.measure_freed(folders)
+        table.add_row("images", "shared", *(_size(one) if one else "" for one in sizes))
     make_console().print(table)
-    total = _size(usage.of(usage.outputs))
-    print(f"{_size(usage.of(folders))} of {total} can be removed" if folders else f"all {total} are needed")
+    if images.stored:
+        print(
+            f"curated tars: {_size(images.stored)} stored, {_size(images.shared)} shared by reference, "
+            f"{_size(images.reclaimable)} reclaimable"
+        )
+    if plan.unfinished:
+        print(f"no image is removed, because {plan.unfinished} is unfinished and may be running elsewhere")
+    if plan.pruning[0]:
+        print(f"outputs that give up the images that have left the dataset: {len(plan.pruning[0]):,}")
+    total = _size(usage.of(usage.outputs) + images.outside_outputs)
+    print(f"all {total} are needed" if plan.is_empty else f"{_size(plan.freed)} of {total} can be removed")
     if any(state == "stale" and some[0] not in folders for (_, state), some in rows.items()):
         print("to remove more: name stale models, or add --stale or --checkpoints")
 

@@ -8,10 +8,11 @@ from functools import partial
 from typing import Any
 
 import webdataset
-from webdataset.tariterators import group_by_keys, tar_file_expander
+from webdataset.tariterators import group_by_keys
 
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.manifest import read_manifest
+from nextscale.jobs.common.formats.tar_reader import CuratedTar
 
 Sample = dict[str, Any]
 
@@ -35,7 +36,8 @@ def pipeline_of(
 def _samples(forgotten: frozenset[str], shards: Iterable[Sample]) -> Iterator[Sample]:
     for shard in shards:
         # Unlike webdataset's opener, ours has the home's credentials and never passes a name to a shell.
-        with storage.open_input(shard["url"]) as stream:
-            for sample in group_by_keys(tar_file_expander([shard | {"stream": stream}])):
-                if sample["__key__"] not in forgotten:
-                    yield sample
+        files = CuratedTar(*shard["url"].rsplit("/", 1)).iter_files()
+        samples = group_by_keys(
+            {"fname": name, "data": data, "__url__": shard["url"]} for name, data in files
+        )
+        yield from (sample for sample in samples if sample["__key__"] not in forgotten)

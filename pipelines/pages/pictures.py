@@ -21,10 +21,11 @@ from nextscale.assets.lineage.purge import find_stored_tar
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import SOURCE_SPECS, SPECS, TEXT_ONLY, families_with_records
 from nextscale.infra.files import storage
-from nextscale.infra.files.checked_tars import open_checked_tar
 from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.document import Document, TextSegment, format_id
 from nextscale.infra.outputs.manifest import read_table
+from nextscale.jobs.common.formats.tar_index import INDEX, with_suffix
+from nextscale.jobs.common.formats.tar_reader import CuratedTar
 from nextscale.jobs.common.media.images import DecodeError, decode_reduced
 from nextscale.jobs.curate.t2i.main_subject.columns import find_crop
 from nextscale.jobs.ingest.sources.shards import Shard, read_shards
@@ -347,17 +348,13 @@ def _member(made: Made, path: str, name: str) -> bytes:
     if (stored := find_stored_tar(made.folder, path) if made.model else path) is None:
         return b""
     uri = storage.join(made.folder, stored)
+    # `clean` and a purge rewrite the index, or the tar if it has none.
+    file = index if storage.exists(index := with_suffix(uri, INDEX)) else uri
     with _listing:
-        span = _members(made, stored, "" if stored == path else storage.file_info(uri).version).get(name)
-    return storage.read_range(uri, *span) if span else b""
+        member = (tar := _open_tar(made.folder, stored, storage.file_info(file))).find(name)
+    return tar.read(member) if member and not member.is_pruned else b""
 
 
 @lru_cache(16)
-def _members(made: Made, path: str, _version: str) -> dict[str, tuple[int, int]]:
-    """Return the offset and the size of each member of a tar, by its name with and without its extension."""
-    with (
-        storage.open_input(storage.join(made.folder, path)) as stream,
-        open_checked_tar(stream) as tar,
-    ):
-        spans = {member.name: (member.offset_data, member.size) for member in tar}
-    return {name.rpartition(".")[0]: span for name, span in spans.items()} | spans
+def _open_tar(folder: str, path: str, _version: storage.FileInfo) -> CuratedTar:
+    return CuratedTar(folder, path)

@@ -10,6 +10,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from nextscale.assets.home.history.stored import AREAS
+from nextscale.assets.home.images.moving import release_outputs
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.files.permissions import explain_denied_writes
@@ -159,11 +160,27 @@ def require_idle(workspace: Workspace) -> None:
     running = [name_of(folder) for folder in running_trainings(workspace.home)]
     with workspace.look_at_instance() as instance:
         killed = find_killed_runs(instance)
-        states = [dg.DagsterRunStatus.QUEUED, dg.DagsterRunStatus.STARTING, dg.DagsterRunStatus.STARTED]
+        states = [
+            dg.DagsterRunStatus.QUEUED,
+            dg.DagsterRunStatus.STARTING,
+            dg.DagsterRunStatus.STARTED,
+            dg.DagsterRunStatus.CANCELING,
+        ]
         runs = instance.get_runs(dg.RunsFilter(statuses=states), limit=len(killed) + 1)
         running += [run.job_name for run in runs if run.run_id not in killed]
     if running:
         raise UserError(f"{running[0]} is running", workspace.home, "Wait until it has ended, or stop it")
+
+
+def remove_outputs(home: str, folders: Sequence[str]) -> None:
+    """Delete outputs and checkpoints in order, but keep the images that other outputs refer to."""
+    curated = [one for one in folders if one.startswith(f"{home}/curated/")]
+    # The other folders go first, because keeping images needs a little space, and the disk may be full.
+    for folder in (one for one in folders if not one.startswith(f"{home}/curated/")):
+        remove(folder)
+    release_outputs(home, curated)
+    for folder in curated:
+        remove(folder)
 
 
 def remove(folder: str) -> None:

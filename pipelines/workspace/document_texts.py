@@ -13,6 +13,7 @@ from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.document import TextSegment
 from nextscale.infra.outputs.manifest import Manifest, read_table
+from nextscale.jobs.common.formats.tar_reader import CuratedTar
 
 SCHEMA = pa.schema(
     [
@@ -26,8 +27,6 @@ SCHEMA = pa.schema(
 
 def read_document_texts(folder: str, manifest: Manifest) -> pa.Table:
     """Return a row in `SCHEMA` for each document of an output. For `t2i`, no tar is read."""
-    from nextscale.jobs.common.formats.curated_tars import iter_documents
-
     if manifest.asset.startswith("t2i/") and manifest.paths(CATALOGUE):
         rows = read_table(storage.join(folder, CATALOGUE), ["sample_id", "source", "status", "unit", "text"])
         if {"unit", "text"} <= set(rows.column_names):
@@ -41,7 +40,7 @@ def read_document_texts(folder: str, manifest: Manifest) -> pa.Table:
         found = [
             {"sample_id": one.sample_id, "source": one.metadata.get("source", ""), "tar": path}
             | {"texts": [segment.text for segment in one.segments if isinstance(segment, TextSegment)]}
-            for one in (iter_documents(folder, stored) if stored else ())
+            for one in (CuratedTar(folder, stored).iter_documents() if stored else ())
         ]
         tables.append(pa.Table.from_pylist(found, SCHEMA))
     return pa.concat_tables(tables)

@@ -11,10 +11,11 @@ import dagster as dg
 
 from nextscale.assets.home.forgotten import read_forgotten
 from nextscale.assets.home.frozen_outputs import unfreeze
+from nextscale.assets.home.images.moving import compact_images, lock_images
 from nextscale.assets.lineage.purge import purge
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import parse_id
-from nextscale.pipelines.workspace.disk_usage import remove
+from nextscale.pipelines.workspace.disk_usage import remove_outputs, require_idle
 from nextscale.pipelines.workspace.embeddings import CACHE as SEARCH_CACHE
 from nextscale.pipelines.workspace.home import Workspace
 
@@ -22,11 +23,14 @@ from nextscale.pipelines.workspace.home import Workspace
 def purge_home(workspace: Workspace, instance: dg.DagsterInstance) -> list[str]:
     """Erase the data of every record on the home's forget list, and return the changed output folders."""
     ids = set(map(parse_id, read_forgotten(workspace.home)))
-    touched, incomplete = purge(workspace.home, [one.place for one in workspace.stored()], ids)
-    unfreeze(workspace.home, {place.fingerprint for place in touched})
-    for place in reversed(workspace.places()):
-        if place.folder in incomplete:  # Otherwise the recipe would keep using the incomplete output.
-            remove(place.folder)
+    with lock_images(workspace.home):
+        require_idle(workspace)  # A run may have started while the user was asked to confirm.
+        touched, incomplete = purge(workspace.home, [one.place for one in workspace.stored()], ids)
+        unfreeze(workspace.home, {place.fingerprint for place in touched})
+        # The recipe would keep using these incomplete outputs.
+        current = [place.folder for place in reversed(workspace.places()) if place.folder in incomplete]
+        remove_outputs(workspace.home, current)
+        compact_images(workspace.home, min_used=1)
     storage.remove(storage.join(workspace.home, SEARCH_CACHE))  # It has contact sheets of the images.
     _forget_runs(instance, {workspace.project().namespace.key(place.asset.key) for place in touched})
     return [place.folder for place in touched]

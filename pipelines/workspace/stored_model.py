@@ -404,12 +404,15 @@ def _words(recipe: Recipe, folders: Sequence[str], earlier: Exported | None) -> 
 
     The words are listed only if all data is synthetic, or if the recipe sets `card.list_words`.
     """
-    from nextscale.jobs.common.formats.curated_tars import captioned_units, iter_unit
+    from nextscale.jobs.common.formats.curated_tars import captioned_units
+    from nextscale.jobs.common.formats.tar_reader import CuratedTar
 
     generated = all(isinstance(one, Drawn | SceneTextsSource) for one in recipe.sources.given().values())
     before = earlier.words if earlier else None if recipe.model.pretrained else []
     if not (generated or (recipe.card and recipe.card.list_words)) or before is None or not folders:
         return None
-    units = (iter_unit(folder, tar) for folder in folders for tar in captioned_units(folder))
-    segments = (segment for unit in units for document, _ in unit for segment in document.segments)
+    units = (
+        CuratedTar(folder, tar).iter_documents() for folder in folders for tar in captioned_units(folder)
+    )
+    segments = (segment for unit in units for document in unit for segment in document.segments)
     return words_in({*before, *(one.text for one in segments if isinstance(one, TextSegment))})

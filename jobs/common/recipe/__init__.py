@@ -195,6 +195,11 @@ class Recipe(Section):
     include the card either way. If the key is omitted, it is false for generated scenes, in format 1, and in
     a home that has already run without data cards.
     """
+    share_images: bool | Literal["always"] | None = Field(default=None, exclude_if=is_none)
+    """Whether a later output refers to the images that the home already has, instead of storing them again.
+    `always` also shares those of a small dataset. The default is true, except in a home that was begun before
+    0.7.0. Changing it computes nothing again. See docs/reference/disk-space.md.
+    """
     nightly: Nightly = Field(default=Nightly(), exclude_if=lambda section: section == Nightly())
     """The times when the schedule `nightly` updates the packs, if enabled: docs/reference/scheduling.md."""
     forgotten: list[SampleId] = Field(default_factory=list)

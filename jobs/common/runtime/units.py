@@ -143,6 +143,7 @@ def run_units(
         RuntimeError: a unit failed in another way, or could not start. The message includes the worker's
             traceback.
     """
+    output = Output(output.uri)  # It is sent with every task, and a subclass may hold much more.
     receipts = output.receipts()
     pending = [unit for unit in units if unit.name not in receipts]
     total, reused = sum(unit.size for unit in units), 0

@@ -1,19 +1,17 @@
 """The stage <family>/corrected: apply the user's corrections to the curated documents.
 
-Images are copied as bytes, and a tar without a corrected document is linked instead of copied. The catalogue
+Images are shared with the input. Without sharing, a tar without a corrected document is linked. The catalogue
 has the rows of the input's catalogue. The stage's own rows are the input's kept records, and the records that
 a correction has restored.
 """
 
 from __future__ import annotations
 
-import os
 import re
 from collections import Counter
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
 from dataclasses import dataclass
-from pathlib import Path, PurePosixPath
+from pathlib import PurePosixPath
 from typing import Any
 
 import pyarrow as pa
@@ -27,7 +25,8 @@ from nextscale.infra.outputs.catalogue import CATALOGUE, RESTORED, Counts, count
 from nextscale.infra.outputs.document import Document, ImageSegment, TextSegment, format_id, parse_id
 from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, Receipt, read_manifest, read_table
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.common.formats.curated_tars import iter_documents, iter_unit, tar_bytes
+from nextscale.jobs.common.formats.tar_reader import CuratedTar
+from nextscale.jobs.common.formats.tar_writer import get_known_images, link_tar, publish_documents
 from nextscale.jobs.common.runtime.units import Unit, run_units
 from nextscale.jobs.curate.behaviour import load_behaviour
 from nextscale.jobs.curate.catalogue import merge, read_catalogue, set_column, with_stage
@@ -41,6 +40,7 @@ from nextscale.jobs.curate.corrections.wanted import select_rows
 from nextscale.jobs.curate.faces.blur import blur_documents
 from nextscale.jobs.curate.originals import Row
 from nextscale.jobs.curate.redaction.apply import redact, redact_documents
+from nextscale.jobs.curate.sharing import open_output
 
 _CHANGES = "data/changes.parquet"
 """The table of rejected documents and changed texts. The stages of derived documents read it."""
@@ -59,7 +59,7 @@ def run(spec: JobSpec[CorrectSettings], report: Reporter) -> Manifest:
     Raises:
         UserError: the file of corrections is damaged, or other corrections were applied in the meantime.
     """
-    output, folder = Output(spec.output), only_input(spec, spec.settings.documents)
+    output, folder = open_output(spec, report), only_input(spec, spec.settings.documents)
     (corrections, followed), catalogue = _read_corrections(spec), read_catalogue(folder)
     behaviour = load_behaviour(spec.asset.partition("/")[0])
     restoring = plan_restoring(spec, catalogue, _choose_restored(catalogue, corrections, followed))
@@ -68,7 +68,9 @@ def run(spec: JobSpec[CorrectSettings], report: Reporter) -> Manifest:
     tars = [file for file in read_manifest(folder).files if file.path.endswith(".tar")]
     units = [Unit[Any](PurePosixPath(one.path).stem, one, max(1, one.rows)) for one in tars]
     units += (Unit(one.name, one.payload, one.size) for one in restoring)
-    worker = _Corrector(spec, folder, _finish_all(spec, corrections), labels, _read_parent_changes(spec))
+    worker = _Corrector(
+        spec, output, folder, _finish_all(spec, corrections), labels, _read_parent_changes(spec)
+    )
     receipts = run_units(output, units, worker.correct_unit, report, spec.resources, noun="documents")
     changes = [change for receipt in receipts for change in receipt.metadata["changes"]]
     built = {id_ for receipt in receipts for id_ in receipt.metadata.get("restored", ())}
@@ -149,6 +151,7 @@ class _Corrector:
     """A worker that corrects the documents of one tar, or restores some records to a new tar."""
 
     spec: JobSpec[CorrectSettings]
+    output: Output
     folder: str
     corrections: Mapping[int, Correction]
     labels: Mapping[int, Row]
@@ -156,13 +159,15 @@ class _Corrector:
 
     def correct_unit(self, unit: Unit[Any]) -> Receipt:
         """Publish a unit's tar, unless it has no documents. The receipt lists the changes."""
-        output, settings, tar = Output(self.spec.output), self.spec.settings, unit.payload
+        output, settings, tar = self.output, self.spec.settings, unit.payload
         if isinstance(tar, FileEntry):
-            if all(self._correct(one) == one for one in iter_documents(self.folder, tar.path)):
-                _link_file(storage.join(self.folder, tar.path), storage.join(output.uri, tar.path))
+            stored = CuratedTar(self.folder, tar.path)
+            can_link = not get_known_images(output).size and storage.exists(stored.uri)
+            if can_link and all(self._correct(one) == one for one in stored.iter_documents()):
+                link_tar(stored.uri, storage.join(output.uri, tar.path))
                 counts = Counts(total=tar.rows, kept=tar.rows)
                 return Receipt(unit=unit.name, files=(tar,), counts=counts, metadata={"changes": []})
-            originals = list(iter_unit(self.folder, tar.path))
+            originals = list(stored)
         else:
             assert settings.source is not None
             behaviour = load_behaviour(self.spec.asset.partition("/")[0])
@@ -175,7 +180,7 @@ class _Corrector:
         metadata: Row = {"changes": [one for old, new, _ in outcomes for one in _list_changes(old, new)]}
         if not isinstance(tar, FileEntry):
             metadata["restored"] = [format_id(one.sample_id) for one, _ in kept]
-        files = (output.publish(f"data/{unit.name}.tar", tar_bytes(kept), len(kept)),) if kept else ()
+        files = (publish_documents(output, f"data/{unit.name}.tar", kept),) if kept else ()
         return Receipt(
             unit=unit.name, files=files, counts=Counts(total=len(kept), kept=len(kept)), metadata=metadata
         )
@@ -225,16 +230,6 @@ def _list_changes(old: Document, new: Document | None) -> list[Row]:
         return [keys | {"old": None, "new": None}]
     pairs = zip(_list_texts(old) or [""], _list_texts(new), strict=False)
     return [keys | {"old": before, "new": after} for before, after in pairs if before != after]
-
-
-def _link_file(source: str, target: str) -> None:
-    """Give a finished file a second name, or copy it if the storage has no hard links."""
-    if not storage.is_remote(target):
-        Path(target).parent.mkdir(parents=True, exist_ok=True)
-        with suppress(OSError):  # The target may also exist from an interrupted attempt.
-            os.link(source, target)
-            return
-    storage.publish_bytes(target, storage.read_bytes(source))
 
 
 def _correct_catalogue(

@@ -20,6 +20,8 @@ from nextscale.jobs.curate.edit.settings import EditAuditSettings
 from nextscale.jobs.curate.edit.show import show_audited
 from nextscale.jobs.curate.edit.subsets import DROPPED, why_bad
 from nextscale.jobs.curate.writing import write
+from nextscale.jobs.ingest.sources.settings import TableSource, part_of
+from nextscale.jobs.ingest.sources.shards import read_shards
 
 
 def run(spec: JobSpec[EditAuditSettings], report: Reporter) -> Manifest:
@@ -39,8 +41,18 @@ def run(spec: JobSpec[EditAuditSettings], report: Reporter) -> Manifest:
         else:
             reasons.append(None)
     own = reject(judged, reasons, details)
+    # A table can give an edit a group, which its catalogue row does not have.
+    parts = (part_of(settings.source, shard.part) for shard in read_shards(folder))
+    is_reusable = not any(isinstance(one, TableSource) for one in parts)
     catalogue, entry, tars = write(
-        spec, report, own, folder, partial(documents, source=settings.source), "edits", redact=settings.redact
+        spec,
+        report,
+        own,
+        folder,
+        partial(documents, source=settings.source),
+        "edits",
+        redact=settings.redact,
+        is_reusable=is_reusable,
     )
     own = mark_changed(own, list_changed(catalogue))
     scored = only_input(spec, "edit/scored")

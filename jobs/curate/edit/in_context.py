@@ -10,18 +10,15 @@ Examples come from all of edit/mixed, whose tars are indexed first so that a uni
 
 from __future__ import annotations
 
-import io
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
-from functools import partial
+from functools import lru_cache, partial
 from itertools import islice
-from typing import IO, Any, Final, cast
+from typing import Any, Final
 
 import pyarrow as pa
 from PIL import Image
 
-from nextscale.infra.files import storage
-from nextscale.infra.files.checked_tars import END_MARKER, find_end, open_checked_tar
 from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.outputs.catalogue import BASE_FIELDS, CATALOGUE, Counts, count_rows
 from nextscale.infra.outputs.document import (
@@ -36,7 +33,11 @@ from nextscale.infra.outputs.manifest import Manifest, Output, Receipt
 from nextscale.infra.outputs.splits import SPLIT, split_metadata
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.charts.sheets import SampleRow, sample_grid
-from nextscale.jobs.common.formats.curated_tars import Media, iter_unit, tar_bytes
+from nextscale.jobs.common.formats.curated_tars import Media, iter_unit
+from nextscale.jobs.common.formats.known_images import KnownImages
+from nextscale.jobs.common.formats.tar_index import measure_member
+from nextscale.jobs.common.formats.tar_reader import CuratedTar
+from nextscale.jobs.common.formats.tar_writer import get_known_images, publish_documents
 from nextscale.jobs.common.media.images import decode
 from nextscale.jobs.common.media.words import fold
 from nextscale.jobs.common.runtime.units import Unit, run_units
@@ -45,6 +46,7 @@ from nextscale.jobs.curate.documents import caption_of
 from nextscale.jobs.curate.edit.settings import InContext
 from nextscale.jobs.curate.originals import UNIT_BYTES, cut, tar_units
 from nextscale.jobs.curate.quotas import fraction, lot
+from nextscale.jobs.curate.sharing import open_output
 from nextscale.jobs.curate.show import show
 
 FAMILY: Final = "in_context"
@@ -70,6 +72,7 @@ _CATALOGUE = pa.schema(
 _MAX_EXAMPLES_TRIED = 64
 """The maximum number of edits that are tried as examples for a query."""
 _SHEET_DOCUMENTS = 8
+_OPEN_TARS = 64
 
 Row = dict[str, Any]
 Pair = tuple[Document, Media]
@@ -77,7 +80,7 @@ Pair = tuple[Document, Media]
 
 def run(spec: JobSpec[InContext], report: Reporter) -> Manifest:
     """Choose query edits, find example edits for each, and publish the few-shot documents."""
-    output, folder = Output(spec.output), only_input(spec, "edit/mixed")
+    output, folder = open_output(spec, report), only_input(spec, "edit/mixed")
     tars = [Unit(f"index-{one.name}", one.payload, one.size) for one in tar_units(folder)]
     index = partial(_index_unit, folder=folder, output=output)
     indexes = [one.files[0] for one in run_units(output, tars, index, report, spec.resources, noun="edits")]
@@ -102,15 +105,11 @@ def run(spec: JobSpec[InContext], report: Reporter) -> Manifest:
 
 def _index_unit(unit: Unit[str], folder: str, output: Output) -> Receipt:
     """Publish an index with the metadata and byte range of each edit in a tar, without reading images."""
-    rows, start = [], 0
-    with (
-        storage.open_input(storage.join(folder, unit.payload)) as stream,
-        open_checked_tar(stream) as tar,
-    ):
-        # The JSON is the last member of each edit.
-        for member in (one for one in tar if one.name.endswith(".json")):
-            edit = Document.model_validate_json(cast(IO[bytes], tar.extractfile(member)).read())
-            end = find_end(member)
+    rows, start, end, tar = [], 0, 0, CuratedTar(folder, unit.payload)
+    for member in tar.members:
+        end += measure_member(member.size)
+        if member.is_document:  # The JSON is the last member of each edit.
+            edit = Document.model_validate_json(tar.read(member))
             rows.append(
                 {name: edit.metadata[name] for name in ("source", "task")}
                 | {"sample_id": edit.sample_id, "instruction": caption_of(edit), "origins": edit.origins}
@@ -188,30 +187,26 @@ def _make_rejected_row(edit: Row, reason: str, detail: str | None = None) -> Row
 def _write_unit(
     unit: Unit[list[tuple[Row, list[Row]]]], folder: str, output: Output, settings: InContext
 ) -> Receipt:
-    documents = (
-        _compose(row, [_read(folder, one) for one in edits], settings) for row, edits in unit.payload
-    )
-    entry = output.publish(f"data/{unit.name}.tar", tar_bytes(documents), unit.size)
+    open_tar, images = lru_cache(_OPEN_TARS)(partial(CuratedTar, folder)), get_known_images(output)
+
+    def read(edit: Row) -> Pair:
+        return open_tar(edit["tar"]).read_document(edit["sample_id"], (edit["offset"], edit["bytes"]))
+
+    documents = (_compose(row, list(map(read, edits)), settings, images) for row, edits in unit.payload)
+    entry = publish_documents(output, f"data/{unit.name}.tar", documents)
     return Receipt(unit=unit.name, files=(entry,), counts=Counts(total=unit.size, kept=unit.size))
 
 
-def _read(folder: str, edit: Row) -> Pair:
-    data = storage.read_range(storage.join(folder, edit["tar"]), edit["offset"], edit["bytes"])
-    with open_checked_tar(io.BytesIO(data + END_MARKER)) as tar:
-        media = {member.name: cast(IO[bytes], tar.extractfile(member)).read() for member in tar}
-    return Document.model_validate_json(media.pop(f"{format_id(edit['sample_id'])}.json")), media
-
-
-def _compose(row: Row, edits: Sequence[Pair], settings: InContext) -> Pair:
+def _compose(row: Row, edits: Sequence[Pair], settings: InContext, known: KnownImages) -> Pair:
     """Build a few-shot document from example edits and a query, which is the last edit."""
     query = edits[-1][0]
     segments: list[Segment] = []
-    media: Media = {}
+    media: dict[str, tuple[Media, str]] = {}
     for edit, images in edits:
         for one in edit.segments:
             if isinstance(one, ImageSegment):
                 member = f"{format_id(row['sample_id'])}.{len(media)}.{one.member.rpartition('.')[2]}"
-                media[member] = images[one.member]
+                media[member] = images, one.member
                 segments.append(one.model_copy(update={"member": member, "loss": one.loss and edit is query}))
             elif settings.match == "task":
                 segments.append(one)
@@ -223,9 +218,10 @@ def _compose(row: Row, edits: Sequence[Pair], settings: InContext) -> Pair:
         "parents": [format_id(origin) for edit, _ in edits for origin in edit.origins],
         **split_metadata(*(edit.metadata.get(SPLIT) for edit, _ in edits)),
     }
-    return Document(
+    document = Document(
         sample_id=row["sample_id"], family=FAMILY, segments=tuple(segments), metadata=metadata
-    ), media
+    )
+    return document, known.find_media(document) or {new: files[old] for new, (files, old) in media.items()}
 
 
 def parts_of(document: Document, media: Media) -> list[str | Image.Image]:

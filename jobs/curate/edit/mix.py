@@ -18,7 +18,8 @@ from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.outputs.catalogue import BASE_FIELDS, Counts, count_rows
 from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, Receipt, read_manifest
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.common.formats.curated_tars import iter_unit, tar_bytes
+from nextscale.jobs.common.formats.tar_reader import CuratedTar
+from nextscale.jobs.common.formats.tar_writer import get_known_images, publish_documents
 from nextscale.jobs.common.runtime.units import Unit, run_units
 from nextscale.jobs.curate.catalogue import CATALOGUE, kept_rows, read_catalogue, reject, reject_with_copies
 from nextscale.jobs.curate.edit.quotas import Quota, plan_quotas
@@ -26,6 +27,7 @@ from nextscale.jobs.curate.edit.settings import EditMixSettings
 from nextscale.jobs.curate.edit.show import show_mixed
 from nextscale.jobs.curate.originals import cut
 from nextscale.jobs.curate.quotas import choose
+from nextscale.jobs.curate.sharing import open_output
 
 UNIT_BYTES = 256 << 20
 """The maximum total size of the tars that a unit reads and merges. A single tar may exceed it."""
@@ -62,7 +64,7 @@ def run(spec: JobSpec[EditMixSettings], report: Reporter) -> Manifest:
     quotas = plan_quotas(available, spec.settings.target, spec.settings.met)
     catalogue = _reject_beyond(catalogue, quotas, spec.seed)
     kept = kept_rows(catalogue)
-    output = Output(spec.output)
+    output = open_output(spec, report)
     work = partial(copy_unit, output=output)
     receipts = run_units(output, _plan(folders, kept), work, report, spec.resources, noun="edits read")
     copied = [file for receipt in receipts for file in receipt.files]
@@ -73,17 +75,17 @@ def run(spec: JobSpec[EditMixSettings], report: Reporter) -> Manifest:
 
 def copy_unit(unit: Unit[Copy], output: Output) -> Receipt:
     """Copy the chosen documents from a unit's input tars to one new tar. Write no tar if none is chosen."""
-    copy = unit.payload
+    copy, images = unit.payload, get_known_images(output)
     documents = [
-        (document, media)
+        (document, images.find_media(document) or dict(media))
         for path in copy.paths
-        for document, media in iter_unit(copy.folder, path)
+        for document, media in CuratedTar(copy.folder, path)
         if document.sample_id in copy.samples
     ]
     number = len(documents)
     files: tuple[FileEntry, ...] = ()
     if documents:
-        files = (output.publish(f"data/{unit.name}.tar", tar_bytes(documents), number),)
+        files = (publish_documents(output, f"data/{unit.name}.tar", documents),)
     return Receipt(unit=unit.name, files=files, counts=Counts(total=number, kept=number))
 
 

@@ -14,7 +14,8 @@ from nextscale.infra.outputs.document import Document, ImageSegment, TextSegment
 from nextscale.infra.outputs.manifest import Output, read_manifest, read_table
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.charts.bars import bar_chart
-from nextscale.jobs.common.formats.curated_tars import Media, iter_unit
+from nextscale.jobs.common.formats.curated_tars import Media
+from nextscale.jobs.common.formats.tar_reader import CuratedTar
 from nextscale.jobs.common.media.images import decode
 from nextscale.jobs.curate.edit.quotas import Quota
 from nextscale.jobs.curate.edit.score import THUMBNAILS
@@ -92,7 +93,7 @@ def _strips_by_task(folder: str, tars: list[str], tasks: set[str]) -> dict[str, 
     """Collect the first edits of each task from the first few tars. Their order is unrelated to content."""
     found: dict[str, list[EditStrip]] = {}
     for tar in tars[:SHEET_TARS]:
-        for document, media in iter_unit(folder, tar):
+        for document, media in CuratedTar(folder, tar):
             strips = found.setdefault(str(document.metadata["task"]), [])
             if len(strips) < SHEET_EDITS:
                 strips.append(_document_strip(document, media))

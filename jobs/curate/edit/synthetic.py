@@ -23,7 +23,8 @@ from nextscale.infra.outputs.document import Document, format_id
 from nextscale.infra.outputs.manifest import Manifest, Output, Receipt
 from nextscale.infra.outputs.splits import split_metadata
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.common.formats.curated_tars import Media, tar_bytes
+from nextscale.jobs.common.formats.curated_tars import Media
+from nextscale.jobs.common.formats.tar_writer import publish_documents
 from nextscale.jobs.common.media.images import DecodeError, decode, picture_format
 from nextscale.jobs.common.runtime.unit_progress import track
 from nextscale.jobs.common.runtime.units import Unit, run_units
@@ -41,6 +42,7 @@ from nextscale.jobs.curate.edit.settings import TASKS, SyntheticSettings
 from nextscale.jobs.curate.edit.show import show_mixed
 from nextscale.jobs.curate.oracle import oracle
 from nextscale.jobs.curate.originals import UNIT_BYTES, cut, tar_units
+from nextscale.jobs.curate.sharing import open_output
 
 ROWS_SCHEMA = pa.schema(
     [
@@ -63,7 +65,7 @@ Pair = tuple[Document, Media]
 
 def run(spec: JobSpec[SyntheticSettings], report: Reporter) -> Manifest:
     """Make synthetic edits from the drop's curated images, and publish them as documents with a catalogue."""
-    output = Output(spec.output)
+    output = open_output(spec, report)
     folder = only_input(spec, "t2i/captioned")
     work = partial(make_unit, folder=folder, output=output, settings=spec.settings, seed=spec.seed)
     receipts = run_units(output, tar_units(folder), work, report, spec.resources, noun="images")
@@ -114,7 +116,7 @@ def make_unit(
     parts = cut(documents(), lambda pair: sum(map(len, pair[1].values())), UNIT_BYTES)
     for number, part in enumerate(parts):
         name = f"{unit.name}-{number:03d}" if number else unit.name
-        files.append(output.publish(f"data/{name}.tar", tar_bytes(part), len(part)))
+        files.append(publish_documents(output, f"data/{name}.tar", part))
     table = pa.Table.from_pylist(rows, schema=ROWS_SCHEMA)
     entry = output.publish_table(f"data/{unit.name}.edits.parquet", table)
     return Receipt(unit=unit.name, files=(entry, *files), counts=count_rows(table))

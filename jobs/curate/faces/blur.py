@@ -86,7 +86,7 @@ def _blur_document(document: Document, media: Media, detect: Detector) -> tuple[
     # of the edit that the model learns.
     if SPECS[document.family].has_aligned_images:
         found = {member: _collect_aligned_faces(image, images, found) for member, image in images.items()}
-    written: Media = {}
+    written: dict[str, bytes] = {}
     for member, image in images.items():
         data = media[member]
         if found[member]:

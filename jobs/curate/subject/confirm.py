@@ -23,7 +23,7 @@ from nextscale.infra.outputs.catalogue import count_rows
 from nextscale.infra.outputs.document import format_id
 from nextscale.infra.outputs.manifest import Manifest, Output, read_manifest
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.common.formats.curated_tars import tar_bytes
+from nextscale.jobs.common.formats.tar_writer import publish_documents
 from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.common.vlm.answers import SubjectVerdict
 from nextscale.jobs.common.vlm.question import Question, Reply
@@ -206,10 +206,10 @@ class ConfirmWorker(VlmWorker[PairBatch]):
         table = pa.Table.from_pylist(verdicts, schema=VERDICTS)
         files = [self._output.publish_table(f"data/{unit.name}.verdicts.parquet", table)]
         if documents:
-            data = tar_bytes(
-                blur_documents(redact_documents(documents, self._settings.redact), self._settings.blur_faces)
+            final = blur_documents(
+                redact_documents(documents, self._settings.redact), self._settings.blur_faces
             )
-            files.append(self._output.publish(f"data/{unit.name}.tar", data, len(documents)))
+            files.append(publish_documents(self._output, f"data/{unit.name}.tar", final))
         return UnitResult(table, files)
 
     def _ask(

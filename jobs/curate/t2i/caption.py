@@ -4,7 +4,7 @@ Captions come from the source, a plug-in or a vision-language model (VLM). The V
 any crop, and the source's caption, which may name things that cannot be seen. Its answer is validated like
 any caption. With `vlm.fill_captions`, it gets only the images without a usable caption.
 
-Each unit re-reads the original bytes of its kept images from the source and publishes one tar. An image with
+Each unit re-reads the kept images that the home lacks from the source, and publishes one tar. An image with
 a crop from `t2i/typical` is cropped at that point, while its row still describes the original. The catalogue
 has one row per input record of the drop, including the records that earlier stages rejected.
 """
@@ -26,6 +26,7 @@ from nextscale.infra.outputs.document import Document, ImageSegment, format_id
 from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.formats.curated_tars import LARGEST_SQUARE, Media
+from nextscale.jobs.common.formats.tar_writer import get_known_images
 from nextscale.jobs.common.runtime.earlier import Earlier
 from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.common.vlm.answers import Caption
@@ -46,6 +47,7 @@ from nextscale.jobs.curate.catalogue import (
     unanswered,
 )
 from nextscale.jobs.curate.classes import read_classes
+from nextscale.jobs.curate.earlier_documents import index_earlier_documents
 from nextscale.jobs.curate.originals import (
     UNPADDED_BOX,
     Row,
@@ -60,7 +62,7 @@ from nextscale.jobs.curate.pictures.settings import Captions
 from nextscale.jobs.curate.redaction.apply import redact
 from nextscale.jobs.curate.scores.join import rows_for
 from nextscale.jobs.curate.scores.settings import CAPTIONER
-from nextscale.jobs.curate.t2i.earlier_documents import index_earlier_documents
+from nextscale.jobs.curate.sharing import open_output
 from nextscale.jobs.curate.t2i.main_subject.columns import CROP
 from nextscale.jobs.curate.t2i.main_subject.crop import crop_original
 from nextscale.jobs.curate.t2i.settings import CaptionSettings
@@ -90,11 +92,15 @@ def run(spec: JobSpec[CaptionSettings], report: Reporter) -> Manifest:
     Raises:
         UserError: the captioning model is not available.
     """
-    output, settings, folder = Output(spec.output), spec.settings, only_input(spec, "t2i/deduplicated")
+    output, settings, folder = open_output(spec, report), spec.settings, only_input(spec, "t2i/deduplicated")
     catalogue = kept_rows(read_catalogue(folder))
     rows = catalogue.to_pylist()
     is_altered = settings.blur_faces or {UNPADDED_BOX.name, *CROP} & {*catalogue.column_names}
-    earlier = index_earlier_documents(spec.earlier, catalogue) if is_altered else None
+    earlier = (
+        index_earlier_documents(spec.earlier, catalogue, get_known_images(output), CROP)
+        if is_altered
+        else None
+    )
     asked: list[FileEntry] = []
     figures: dict[str, Any] = {}
     verdicts = [judge_caption(row["caption"], row["caption_problem"], settings.captions) for row in rows]
@@ -125,7 +131,17 @@ def run(spec: JobSpec[CaptionSettings], report: Reporter) -> Manifest:
     own = reject(set_column(catalogue, "text", texts, pa.string()), reasons, details)
     documents = partial(image_documents, source=settings.source, earlier=earlier)
     catalogue, entry, tars = write(
-        spec, report, own, folder, documents, "images", with_offsets, earlier=earlier
+        spec,
+        report,
+        own,
+        folder,
+        documents,
+        "images",
+        with_offsets,
+        earlier=earlier,
+        output=output,
+        describe=None if settings.blur_faces else _describe_uncropped,
+        is_reusable=bool(is_altered),
     )
     own = mark_changed(own, list_changed(catalogue))
     show_captioned(output, report, catalogue, [tar.path for tar in tars])
@@ -154,6 +170,7 @@ def _request_captions(
     units = [Unit(f"asked-{unit.name}", unit.payload, unit.size) for unit in units]
     unblurred = None if spec.settings.blur_faces else earlier
     arguments = (spec.settings, vlm, spec.cache, spec.inference, unblurred)
+    spec = spec.model_copy(update={"sharing": None})  # These units write no documents.
     return run_vlm_units(spec, report, units, Describer, arguments, [vlm], "captions")
 
 
@@ -187,13 +204,20 @@ def _split_units(units: list[Unit[ShardRows]]) -> list[Unit[ShardRows]]:
     ]
 
 
+def _is_cropped(row: Row) -> bool:
+    return bool(row.get(UNPADDED_BOX.name) or row.get(CROP[-1]))
+
+
+def _describe_uncropped(row: Row) -> Document | None:
+    return None if _is_cropped(row) else document_of(row)
+
+
 def _read_cropped(
     part: ShardRows, source: Source, earlier: Earlier[tuple[Document, Media]] | None
 ) -> Iterator[tuple[Row, bytes]]:
     """Yield a unit's rows with their cropped images, which are taken from `earlier` documents if possible."""
     for row, data in read_originals(part, source, skip_changed=True, keep_padding=True):
-        is_cropped = row.get(UNPADDED_BOX.name) or row.get(CROP[-1])
-        if is_cropped and earlier and (found := earlier.get(row["sample_id"])):
+        if _is_cropped(row) and earlier and (found := earlier.get(row["sample_id"])):
             image = found[0].segments[-1]
             assert isinstance(image, ImageSegment)
             size = {"width": image.width, "height": image.height}

@@ -1,8 +1,8 @@
 """Locate each image of `t2i/captioned` in its tar, so that readers need not scan the tars.
 
-The catalogue has everything that a document contains, and the `offset` of the document's image. For a
-catalogue from release 0.1.1, the offsets are computed from the sizes of the tar members. Tars are scanned
-only if the catalogue cannot give the offsets.
+The tars' indexes have the locations. An output without indexes has whole tars, and its catalogue has the
+`offset` of each image in them. For a catalogue from release 0.1.1, the offsets are computed from the sizes of
+the tar members. Tars are scanned only if neither gives the offsets.
 """
 
 from __future__ import annotations
@@ -12,6 +12,7 @@ import tarfile
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import Any
 
 import pyarrow as pa
@@ -19,11 +20,12 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
 from nextscale.infra.files import storage
-from nextscale.infra.files.checked_tars import open_checked_tar
 from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.document import Document, ImageSegment, TextSegment, format_id
 from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.infra.outputs.splits import SPLIT, split_metadata
+from nextscale.jobs.common.formats.tar_index import INDEX, measure_member
+from nextscale.jobs.common.formats.tar_reader import CuratedTar
 from nextscale.jobs.common.formats.token_readers import damage_named
 from nextscale.jobs.curate.documents import picture_segment
 from nextscale.jobs.curate.faces.blur import FACES
@@ -82,7 +84,7 @@ def with_offsets(catalogue: pa.Table) -> pa.Table:
     # This mirrors the layout of `tar_bytes`: sorted by sample id, each image before its document.
     for row in sorted((row for row in rows if row["unit"]), key=lambda row: row["sample_id"]):
         offsets[row["sample_id"]] = ends[row["unit"]] + tarfile.BLOCKSIZE
-        ends[row["unit"]] += _size_in_tar(row["bytes"]) + _size_in_tar(len(_json(row)))
+        ends[row["unit"]] += measure_member(row["bytes"]) + measure_member(len(_json(row)))
     column = [offsets[row["sample_id"]] if row["unit"] else None for row in rows]
     return catalogue.append_column("offset", pa.array(column, pa.int64()))
 
@@ -107,7 +109,7 @@ def documents_in(
     """
     rows = _read_kept_rows(folder, documents=True)
     if rows is None:
-        yield from (pair for pair in _walk_tars(folder, tars) if ids is None or pair[0].sample_id in ids)
+        yield from _walk_tars(folder, tars, ids)
         return
     if ids is not None:
         rows = rows.filter(pc.is_in(rows["sample_id"], pa.array(ids, pa.uint64())))
@@ -121,6 +123,9 @@ def _has_edited_images(columns: Collection[str]) -> bool:
 def _read_kept_rows(folder: str, documents: bool) -> pa.Table | None:
     """Read the catalogue's kept rows with their tar offsets, or return None if it cannot give the offsets."""
     if CATALOGUE not in read_manifest(folder).paths(".parquet"):
+        return None
+    stored = {file.uri for file in storage.list_files(storage.join(folder, "data"))}
+    if any(uri.endswith(INDEX) for uri in stored):
         return None
     uri = storage.join(folder, CATALOGUE)
     with storage.open_input(uri) as stream, damage_named("the catalogue", uri):
@@ -146,7 +151,7 @@ def _match_tars(folder: str, rows: pa.Table) -> bool:
     last = {row["unit"]: row for row in rows.sort_by("offset").to_pylist()}
 
     def matches(row: Row) -> bool:
-        start, expected = row["offset"] + _size_in_tar(row["bytes"]), _json(row)
+        start, expected = row["offset"] + measure_member(row["bytes"]), _json(row)
         return storage.read_range(_tar(folder, row["unit"]), start, len(expected)) == expected
 
     return all(storage._concurrently(matches, last.values(), folder))
@@ -162,32 +167,30 @@ def _refs(folder: str, rows: pa.Table) -> list[PictureRef]:
     ]
 
 
-def _walk_tars(folder: str, tars: Sequence[str] | None = None) -> Iterator[tuple[PictureRef, Document]]:
-    uris = [storage.join(folder, path) for path in tars or read_manifest(folder).paths(".tar")]
-    for found in storage._concurrently(_walk, uris, folder):
+def _walk_tars(
+    folder: str, tars: Sequence[str] | None = None, ids: Collection[int] | None = None
+) -> Iterator[tuple[PictureRef, Document]]:
+    for found in storage._concurrently(
+        partial(_walk, folder, ids), tars or read_manifest(folder).paths(".tar"), folder
+    ):
         yield from found
 
 
-def _walk(uri: str) -> list[tuple[PictureRef, Document]]:
-    """Scan one tar, and return a reference and the document for each image, without reading image bytes."""
-    found = []
-    with storage.open_input(uri) as stream, damage_named("the tar", uri):
+def _walk(folder: str, ids: Collection[int] | None, path: str) -> list[tuple[PictureRef, Document]]:
+    """Return a reference and the document for each image of one tar, without reading image bytes."""
+    found, tar = [], CuratedTar(folder, path)
+    with damage_named("the tar", tar.uri):
         try:
-            with open_checked_tar(stream) as tar:
-                places: dict[str, tuple[int, int]] = {}
-                for member in tar:
-                    content = tar.extractfile(member) if member.name.endswith(".json") else None
-                    if content is None:
-                        places[member.name] = (member.offset_data, member.size)
-                        continue
-                    document = Document.model_validate_json(content.read())
-                    for image in (one for one in document.segments if isinstance(one, ImageSegment)):
-                        place, size = places[image.member], (image.width, image.height)
-                        split = document.metadata.get(SPLIT)
-                        ref = PictureRef(document.sample_id, image.member, uri, *place, *size, split)
-                        found.append((ref, document))
+            members = {one.name: one for one in tar.members}
         except tarfile.TarError as error:
             raise ValueError(error) from error
+        documents = (Document.model_validate_json(tar.read(one)) for one in tar.members if one.is_document)
+        for document in (one for one in documents if ids is None or one.sample_id in ids):
+            for image in (one for one in document.segments if isinstance(one, ImageSegment)):
+                member, split = members[image.member], document.metadata.get(SPLIT)
+                span = tar.require_stored(member), member.offset, member.size
+                ref = PictureRef(document.sample_id, image.member, *span, image.width, image.height, split)
+                found.append((ref, document))
     return found
 
 
@@ -201,8 +204,3 @@ def _tar(folder: str, unit: str) -> str:
 
 def _json(row: Row) -> bytes:
     return document_of(row).model_dump_json().encode()
-
-
-def _size_in_tar(size: int) -> int:
-    """Return the number of bytes that a tar member occupies: a header, and its content in whole blocks."""
-    return tarfile.BLOCKSIZE + size + -size % tarfile.BLOCKSIZE

@@ -22,7 +22,7 @@ from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, Receip
 from nextscale.infra.outputs.splits import split_metadata
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.charts.bars import bar_chart
-from nextscale.jobs.common.formats.curated_tars import tar_bytes
+from nextscale.jobs.common.formats.tar_writer import publish_documents
 from nextscale.jobs.common.runtime.units import Unit, run_units
 from nextscale.jobs.curate.catalogue import (
     CATALOGUE,
@@ -186,7 +186,7 @@ def write_unit(unit: Unit[ShardRows], output: Output, settings: TextMixSettings)
     ):
         name = f"data/{unit.name}-{len(entries):03d}.tar"
         documents = redact_documents(((document, {}) for document, _ in part), settings.redact)
-        entries.append(output.publish(name, tar_bytes(documents), len(part)))
+        entries.append(publish_documents(output, name, documents))
         written += [document.metadata["source"] for document, _ in part]
         part.clear()  # Keep only one tar's texts in memory.
     changed = list_unread(unit.payload, written)

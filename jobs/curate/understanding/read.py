@@ -23,7 +23,8 @@ from nextscale.infra.outputs.catalogue import BASE_FIELDS, Counts, count_rows
 from nextscale.infra.outputs.document import ImageSegment
 from nextscale.infra.outputs.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.common.formats.curated_tars import first_picture, iter_unit
+from nextscale.jobs.common.formats.curated_tars import first_picture
+from nextscale.jobs.common.formats.tar_reader import CuratedTar
 from nextscale.jobs.common.runtime.decoding import AnyImage, LazyImage, prepare_ahead
 from nextscale.jobs.common.runtime.earlier import ROW_RANGES, Earlier, Row, earlier_row_ranges, key_of
 from nextscale.jobs.common.runtime.unit_progress import count_reused, track
@@ -93,7 +94,7 @@ class Reader:
         ranges = []
 
         def unread() -> Iterator[LazyImage]:
-            for document, media in track(iter_unit(self._folder, unit.payload)):
+            for document, media in track(CuratedTar(self._folder, unit.payload)):
                 image = next(one for one in document.segments if isinstance(one, ImageSegment))
                 ranges.append([key := key_of(image.sha256), len(rows), 1])
                 earlier = self._earlier.get(key) if self._earlier else None
@@ -101,7 +102,7 @@ class Reader:
                 rows.append((earlier[0] if earlier else {}) | own | {"status": "kept", "unit": unit.name})
                 if not earlier:
                     missing.append(rows[-1])
-                    yield LazyImage(partial(first_picture, document, media), image.width * image.height)
+                    yield LazyImage(partial(first_picture, document, dict(media)), image.width * image.height)
 
         for row, found in zip(missing, list(self._recognise.read(unread())), strict=True):
             row.update(found_text=found.text, characters=found.characters)

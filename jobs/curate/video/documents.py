@@ -109,7 +109,7 @@ def interleave(
     held out together. Without a group, the clips whose names have the same video are.
     """
     segments: list[Segment] = []
-    media: Media = {}
+    media: dict[str, bytes] = {}
     for number, (still, text) in enumerate(zip(stills, texts, strict=True)):
         if text:
             segments.append(TextSegment(text=text))

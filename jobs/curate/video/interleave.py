@@ -18,7 +18,7 @@ from nextscale.infra.outputs.catalogue import count_rows
 from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.outputs.splits import SPLIT
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.common.formats.curated_tars import tar_bytes
+from nextscale.jobs.common.formats.tar_writer import publish_documents
 from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.common.vlm.open import SourceVlm
 from nextscale.jobs.common.vlm.question import Reply
@@ -160,10 +160,10 @@ class Interleaver(VlmWorker[ShardRows]):
         table = pa.Table.from_pylist(outcomes, schema=OUTCOMES)
         files = [self._output.publish_table(f"data/{unit.name}.outcomes.parquet", table)]
         if documents:
-            data = tar_bytes(
-                blur_documents(redact_documents(documents, self._settings.redact), self._settings.blur_faces)
+            final = blur_documents(
+                redact_documents(documents, self._settings.redact), self._settings.blur_faces
             )
-            files.append(self._output.publish(f"data/{unit.name}.tar", data, len(documents)))
+            files.append(publish_documents(self._output, f"data/{unit.name}.tar", final))
         return UnitResult(table, files, {USELESS_TEXTS: useless} if useless else {})
 
 

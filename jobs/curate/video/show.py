@@ -29,7 +29,8 @@ from nextscale.jobs.common.charts.style import (
     encode_figure,
     new_figure,
 )
-from nextscale.jobs.common.formats.curated_tars import Media, iter_unit
+from nextscale.jobs.common.formats.curated_tars import Media
+from nextscale.jobs.common.formats.tar_reader import CuratedTar
 from nextscale.jobs.curate.pictures.thumbnails import thumbnails_of
 from nextscale.jobs.curate.rules import judge
 from nextscale.jobs.curate.show import Row, by_reason, sample, show, show_stages, title_of
@@ -112,7 +113,7 @@ def show_documents(output: Output, report: Reporter, catalogue: pa.Table, tars: 
     from different videos if possible.
     """
     show_stages(output, report, catalogue, STAGES, "Clips kept by each stage")
-    found = list(islice((pair for tar in tars for pair in iter_unit(output.uri, tar)), 8 * DOCUMENTS))
+    found = list(islice((pair for tar in tars for pair in CuratedTar(output.uri, tar)), 8 * DOCUMENTS))
     if not found:
         return
     before: Counter[str] = Counter()  # The number of documents seen so far from each video.

@@ -89,7 +89,7 @@ def build_documents(batch: ShardRows, source: Source) -> Documents:
 def _interleave(row: Row, text: bytes, files: dict[str, bytes]) -> tuple[Document, Media]:
     """Build a document with the loss on every text and every image."""
     segments, start = list[Segment](), 0
-    media: Media = {}
+    media: dict[str, bytes] = {}
     for number, picture in enumerate(row["pictures"]):
         image = picture_segment(row["sample_id"], number, picture, loss=True)
         segments += [*_as_segments(text[start : picture["offset"]]), image]

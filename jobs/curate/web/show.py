@@ -15,7 +15,8 @@ from nextscale.infra.outputs.manifest import Output, read_table
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.charts.bars import bar_chart
 from nextscale.jobs.common.charts.sheets import contact_sheet
-from nextscale.jobs.common.formats.curated_tars import Media, iter_unit
+from nextscale.jobs.common.formats.curated_tars import Media
+from nextscale.jobs.common.formats.tar_reader import CuratedTar
 from nextscale.jobs.common.media.images import decode, decode_reduced
 from nextscale.jobs.curate.show import by_reason, ranked, reasons_of, sample, show, title_of
 from nextscale.jobs.curate.stages import SUFFIX
@@ -48,7 +49,7 @@ def show_interleaved(output: Output, report: Reporter, kept: pa.Table) -> None:
     rows = sample(kept.select(["source", "sample_id", "unit"]), _DOCUMENTS)
     ids, cells = {row["sample_id"] for row in rows}, list[tuple[Image.Image | None, str]]()
     for unit in sorted({row["unit"] for row in rows}):
-        for document, media in iter_unit(output.uri, f"data/{unit}.tar"):
+        for document, media in CuratedTar(output.uri, f"data/{unit}.tar"):
             if document.sample_id in ids:
                 cells += [*_iter_cells(document, media), *[(None, "")] * _COLUMNS][:_COLUMNS]
     if cells:

@@ -16,9 +16,10 @@ from nextscale.infra.families import FAMILIES
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import Document, Segment
 from nextscale.infra.outputs.manifest import read_manifest, read_table
-from nextscale.jobs.common.formats.curated_tars import Media, captioned_units, iter_unit
+from nextscale.jobs.common.formats.curated_tars import Media, captioned_units
 from nextscale.jobs.common.formats.schemas import SegmentTokens, from_row
 from nextscale.jobs.common.formats.sequences import to_parts
+from nextscale.jobs.common.formats.tar_reader import CuratedTar
 from nextscale.jobs.common.formats.token_readers import Reader
 from nextscale.model.transformer.layout import ImagePart, Part
 
@@ -129,11 +130,11 @@ def read_curated(
         sources = rows.filter(pc.is_in(rows["sample_id"], pa.array(list(ids), pa.uint64())))["source"]
         names |= {f"-{PurePosixPath(one.rpartition('#')[0]).stem}" for one in sources.to_pylist()}
     return {
-        document.sample_id: (document, media)
+        document.sample_id: (document, dict(media))
         for folder in folders
         for tar in captioned_units(folder)
         if any(name.endswith(f"-{PurePosixPath(tar).stem}") for name in names)
-        for document, media in iter_unit(folder, tar)
+        for document, media in CuratedTar(folder, tar)
         if document.sample_id in ids
     }
 

@@ -22,7 +22,8 @@ from nextscale.infra.outputs.document import Document, sample_id
 from nextscale.infra.outputs.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.charts.sheets import contact_sheet
-from nextscale.jobs.common.formats.curated_tars import Media, first_picture, iter_unit, tar_bytes
+from nextscale.jobs.common.formats.curated_tars import Media, first_picture, iter_unit
+from nextscale.jobs.common.formats.tar_writer import publish_documents
 from nextscale.jobs.common.models.resolve import require_export
 from nextscale.jobs.common.runtime.unit_progress import track
 from nextscale.jobs.common.runtime.units import Unit, run_units
@@ -118,7 +119,7 @@ class _Sampler:
         batches = (unit.payload[n : n + at_once] for n in range(0, unit.size, at_once))
         made = track(image for batch in batches for image in self._generate(batch))
         documents = [_document(*one, image) for one, image in zip(unit.payload, made, strict=True)]
-        tar = Output(self._spec.output).publish(f"data/{unit.name}.tar", tar_bytes(documents), unit.size)
+        tar = publish_documents(Output(self._spec.output), f"data/{unit.name}.tar", documents)
         rows = [
             {"sample_id": one.sample_id, "caption": caption_of(one), "unit": unit.name, **one.metadata}
             for one, _ in documents

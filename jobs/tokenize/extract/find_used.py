@@ -78,7 +78,7 @@ def _sample(key: str, folders: Sequence[str], settings: UsedSettings) -> tuple[l
         for entry in manifest.files
         if entry.path.endswith(".tar")
     ]
-    drawn = sorted(tars, key=lambda tar: tar.entry.sha256)[:SAMPLED_TARS]
+    drawn = sorted(tars, key=lambda tar: tar.entry.identity)[:SAMPLED_TARS]
     units = [Unit(f"{key.replace('/', '-')}-{n:03d}", tar, tar.entry.rows) for n, tar in enumerate(drawn)]
     return units, len(drawn) / max(1, len(tars))
 

@@ -16,7 +16,8 @@ from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import Document, ImageSegment
 from nextscale.infra.outputs.manifest import FileEntry, Output, read_manifest
 from nextscale.jobs.common.fingerprints.places import as_compared
-from nextscale.jobs.common.formats.curated_tars import Media, iter_unit
+from nextscale.jobs.common.formats.curated_tars import Media
+from nextscale.jobs.common.formats.tar_reader import CuratedTar
 from nextscale.jobs.common.runtime.attempts import Span
 from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.tokenize.extract.settings import TokensSettings
@@ -120,7 +121,7 @@ def iter_span(tar: Tar, span: Span) -> Iterator[tuple[Document, Media]]:
     """
     found, why = 0, ""
     try:
-        for pair in iter_unit(tar.folder, tar.entry.path):
+        for pair in CuratedTar(tar.folder, tar.entry.path):
             found += 1
             if span.start < found <= span.end:
                 yield pair

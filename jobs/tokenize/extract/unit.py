@@ -120,7 +120,7 @@ class Extractor:
                 elif earlier and (row := earlier.get(key_of(of_images), document.sample_id)):
                     others.rows.append(encoder.replace_texts(row, document))
                 else:
-                    yield document, media
+                    yield document, dict(media)  # A damaged tar must fail the unit, and not the document.
 
         encoded = encoder.encode(needed(), self._plan.settings.tokens.prefetch)
         count_reused(len(others.rows))

@@ -23,6 +23,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import Document
 from nextscale.infra.outputs.splits import TRAIN, VALIDATION
+from nextscale.jobs.common.formats.tar_index import mark_damaged
 from nextscale.jobs.common.media.images import DecodeError, decode, fit_to
 from nextscale.jobs.common.media.tensors import to_floats
 from nextscale.jobs.common.runtime.prefetch import load_ahead, spare_cores
@@ -130,6 +131,7 @@ def _decode(ref: PictureRef, schedule: ScaleSchedule) -> npt.NDArray[np.uint8]:
     try:
         picture = decode(storage.read_range(ref.tar, ref.offset, ref.bytes), ref.width * ref.height)
     except DecodeError as error:
+        mark_damaged(ref.tar)
         raise UserError(
             f"a curated image cannot be decoded: {error.reason} ({error.detail})",
             f"{ref.tar}#{ref.member}",

@@ -1,0 +1,110 @@
+"""This module finds out from the outputs' indexes which tars and images of a home are in use.
+
+Shapes: N is the number of distinct members in use.
+"""
+
+from __future__ import annotations
+
+import re
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Sequence
+
+import numpy as np
+import numpy.typing as npt
+
+from nextscale.infra.files import storage
+from nextscale.jobs.common.formats.known_images import read_indexes
+from nextscale.jobs.common.formats.tar_index import (
+    IMAGES,
+    INDEX,
+    Member,
+    TarIndex,
+    index_files,
+    lay_out,
+    measure_member,
+    unpack_files,
+    with_suffix,
+)
+
+_IMAGE_FILE = re.compile(rf"{IMAGES}/[^/]+/[0-9a-f]{{32}}\.(tar|index|damaged)")
+
+MIN_USED = 0.5
+"""The fraction of a tar's bytes that must be in use for `clean` to leave the tar as it is."""
+
+
+def list_indexed_tars(folder: str) -> list[str]:
+    """Return the URI of every whole or shared tar below a folder that has an index."""
+    return [with_suffix(one.uri, ".tar") for one in storage.list_files(folder) if one.uri.endswith(INDEX)]
+
+
+def locate_output(uri: str) -> str:
+    """Return the output folder of a file in its `data` folder."""
+    return uri.rsplit("/", 2)[0]
+
+
+def read_layout(uri: str) -> list[Member]:
+    """Return the members of an existing tar file, with their offsets in that file."""
+    index = next(read_indexes([uri], skip_damaged=True), None)
+    return lay_out((index or index_files(uri, unpack_files(storage.read_bytes(uri)))).members, uri)
+
+
+class References:
+    """The tars and members that a home's outputs refer to, whether the outputs are finished or not.
+
+    A member takes eight bytes of memory. A collision of these bytes can only keep a member for longer.
+
+    Raises:
+        DamagedTarError: an index is damaged, so the tars in use are unknown.
+    """
+
+    def __init__(self, home: str, without: Collection[str] = ()) -> None:
+        """Read the indexes of all outputs except the folders `without`."""
+        self.users = defaultdict[str, list[str]](list)
+        """The tars whose indexes refer to each file, by the file's URI."""
+        self.shared_bytes = 0
+        """The size of the images that outputs refer to, instead of having them in their own tars."""
+        tars = [
+            one
+            for one in list_indexed_tars(storage.join(home, "curated"))
+            if locate_output(one) not in without
+        ]
+        self._keys_N = self._collect_keys(read_indexes(tars))
+
+    def _collect_keys(self, indexes: Iterable[TarIndex]) -> npt.NDArray[np.uint64]:
+        parts, unmerged = [_compute_keys([])], 0
+        for index in indexes:
+            for tar in index.tars:
+                self.users[tar].append(index.uri)
+            self.shared_bytes += sum(one.size for one in index.members if one.tar not in (None, index.uri))
+            parts.append(_compute_keys([one for one in index.members if not one.is_pruned]))
+            if (unmerged := unmerged + len(parts[-1])) > len(parts[0]):
+                parts, unmerged = [np.unique(np.concatenate(parts))], 0
+        return np.unique(np.concatenate(parts))
+
+    def plan_rewrite(self, uri: str, min_used: float) -> list[Member] | None:
+        """Return a file's used members if they have less than the fraction `min_used` of it, or else None.
+
+        A member is used if any index has its checksum, wherever that index points. The result therefore stays
+        the same while the indexes are being changed, and after a kill.
+        """
+        if uri not in self.users:
+            return []
+        keys = _compute_keys(members := read_layout(uri))
+        is_used = self._keys_N.take(self._keys_N.searchsorted(keys), mode="clip") == keys
+        used = [one for one, keep in zip(members, is_used, strict=True) if keep]
+        return used if measure_members(used) < min_used * measure_members(members) else None
+
+
+def measure_members(members: Iterable[Member]) -> int:
+    """Return the number of bytes that members occupy in a tar."""
+    return sum(measure_member(one.size) for one in members)
+
+
+def list_image_files(home: str) -> dict[str, int]:
+    """Return the size of every file below `shared-images/` that nextscale has named, by its URI."""
+    files = storage.list_files(storage.join(home, IMAGES))
+    return {one.uri: one.bytes for one in files if _IMAGE_FILE.fullmatch(one.uri.removeprefix(f"{home}/"))}
+
+
+def _compute_keys(members: Sequence[Member]) -> npt.NDArray[np.uint64]:
+    return np.frombuffer(b"".join(one.sha256[:8] for one in members), np.uint64)

@@ -1,0 +1,60 @@
+"""Open the output of a job that writes documents, with the stored images that its tars may refer to."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from nextscale.infra.files import storage
+from nextscale.infra.job import JobSpec
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import FileEntry, Output, Receipt, digest, find_manifest
+from nextscale.infra.reporter import Reporter
+from nextscale.jobs.common.formats.known_images import KnownImages, add_index, read_indexes
+from nextscale.jobs.common.formats.tar_index import INDEX, with_suffix
+from nextscale.jobs.common.formats.tar_writer import SMALL_TAR_BYTES, SharingOutput
+from nextscale.jobs.common.runtime.units import Unit, run_units
+
+SMALL_DATASET_BYTES = 8 << 20
+"""The total size of the known images below which an output is written whole."""
+
+
+def open_output(spec: JobSpec[Any], report: Reporter) -> Output:
+    """Return the job's output folder for `publish_documents`."""
+    if (sharing := spec.sharing) is None:
+        return Output(spec.output)
+    min_tar, min_total = (0, 0) if sharing.is_forced else (SMALL_TAR_BYTES, SMALL_DATASET_BYTES)
+    tars = {
+        storage.join(folder, file.path): file
+        for folder in sharing.folders
+        if (manifest := find_manifest(folder))
+        for file in manifest.files
+        if file.path.endswith(".tar") and (file.content or file.bytes >= min_tar)
+    }
+    _index_earlier_tars(spec, report, {uri: file for uri, file in tars.items() if not file.content})
+    images = KnownImages(read_indexes(list(tars), skip_damaged=True))
+    if images.size < min_total:
+        identities, images = images.identities, KnownImages()
+        images.identities = identities
+    return SharingOutput(spec.output, images, min_tar)
+
+
+def _index_earlier_tars(spec: JobSpec[Any], report: Reporter, tars: Mapping[str, FileEntry]) -> None:
+    """Let the workers read and index the tars that an earlier release wrote. This happens once per tar."""
+    folders = {uri.rpartition("/")[0] for uri in tars}
+    stored = {file.uri for folder in folders for file in storage.list_files(folder)}
+    units = [
+        Unit(digest(uri)[:16], (uri, file))
+        for uri, file in tars.items()
+        if uri in stored and with_suffix(uri, INDEX) not in stored
+    ]
+    scratch = Output(storage.join(spec.output, "indexing"))
+    if units:
+        run_units(scratch, units, _index_tar, report, noun="earlier tars indexed")
+    if tars:
+        storage.remove(scratch.uri)
+
+
+def _index_tar(unit: Unit[tuple[str, FileEntry]]) -> Receipt:
+    add_index(*unit.payload)
+    return Receipt(unit=unit.name, files=(), counts=Counts())

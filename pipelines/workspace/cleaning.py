@@ -1,0 +1,89 @@
+"""Plan and carry out `nextscale clean`."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Sequence
+from dataclasses import dataclass
+
+from nextscale.assets.home.images.moving import compact_images, prune_images
+from nextscale.assets.home.images.references import MIN_USED, list_indexed_tars
+from nextscale.infra.errors import UserError
+from nextscale.pipelines.workspace import disk_usage, image_usage
+from nextscale.pipelines.workspace.disk_usage import Usage
+from nextscale.pipelines.workspace.experiments import find_winners
+from nextscale.pipelines.workspace.home import Workspace
+from nextscale.pipelines.workspace.image_usage import ImageUsage
+from nextscale.pipelines.workspace.labels import remove_labels
+from nextscale.pipelines.workspace.resolve import stored_models
+from nextscale.pipelines.workspace.stored_model import StoredModel
+
+
+@dataclass(frozen=True)
+class CleaningPlan:
+    """A home's models and sizes, and the changes that `clean` would make."""
+
+    home: str
+    min_used: float
+    models: list[StoredModel]
+    usage: Usage
+    images: ImageUsage
+    folders: list[str]
+    pruning: tuple[list[str], list[str]]
+    """The outputs to prune, and the outputs whose images stay."""
+    unfinished: str | None
+    """The output because of which all images stay in place, if there is one."""
+
+    def measure_freed(self, folders: Collection[str]) -> int:
+        """Return the bytes that removing some of the `folders` frees."""
+        return self.usage.of(folders) - sum(self.images.retained[one] for one in folders)
+
+    @property
+    def freed(self) -> int:
+        """The bytes that the whole plan frees."""
+        return self.measure_freed(self.folders) + (0 if self.unfinished else self.images.freed_elsewhere)
+
+    @property
+    def is_empty(self) -> bool:
+        """Whether there is nothing to remove or to prune."""
+        return not (self.folders or self.freed or self.pruning[0])
+
+    def apply(self) -> None:
+        """Remove, prune and rewrite the files. The caller must have held `lock_images` since the planning."""
+        disk_usage.remove_outputs(self.home, self.folders)
+        remove_labels(self.home, self.folders)
+        if self.pruning[0]:
+            prune_images(self.home, *self.pruning)
+        if not self.unfinished:
+            compact_images(self.home, self.min_used)
+
+
+def plan_cleaning(
+    workspace: Workspace,
+    named: Sequence[StoredModel],
+    *,
+    stale: bool,
+    checkpoints: bool,
+    prune: bool,
+    compact: bool,
+) -> CleaningPlan:
+    """Plan the removal of the `named` models and of everything unneeded. The flags are those of the command.
+
+    Raises:
+        UserError: a named model is needed, or the images in use are unknown.
+    """
+    min_used = 1 if compact else MIN_USED
+    found, usage = stored_models(workspace), disk_usage.usage_of(workspace.home)
+    unwanted = {one.place.folder for one in found} - find_winners(workspace.home, found) if stale else set()
+    unwanted |= {one.place.folder for one in named}
+    unwanted -= {one.place.folder for one in found if one.label.pinned}
+    folders = disk_usage.find_removable(workspace, usage, found, unwanted, checkpoints)
+    if needed := next((one for one in named if one.place.folder not in folders), None):
+        what = (
+            "the home's recipe uses it" if needed.stored.is_current else "a variant or another model needs it"
+        )
+        raise UserError(what, needed.name, "Leave it out; `nextscale trace` shows what starts from it")
+    if unfinished := image_usage.find_unfinished_user(workspace):
+        folders = [one for one in folders if not list_indexed_tars(one)]
+    pruning = image_usage.plan_pruning(workspace, found, folders) if prune and not unfinished else ([], [])
+    images = image_usage.measure_images(workspace.home, folders, pruning[0], min_used)
+    return CleaningPlan(workspace.home, min_used, found, usage, images, folders, pruning, unfinished)
