@@ -36,7 +36,7 @@ class FlakyProxy(ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), _Handler)
         self.upstream = urlsplit(upstream)
         self.seen: Counter[str] = Counter()
-        self.sent = 0
+        self.sent = self.received = 0
         self._faults = faults
         self._random = random.Random(seed)
         self._lock = threading.Lock()
@@ -67,6 +67,7 @@ class _Handler(BaseHTTPRequestHandler):
 
     def _handle(self) -> None:
         body = self._body()
+        self.server.received += len(body)
         fault = self.server.draw()
         if fault == "error":
             self.server.count(fault)

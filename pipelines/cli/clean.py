@@ -169,7 +169,7 @@ def _show(home: str, plan: CleaningPlan) -> None:
             f"{_size(images.reclaimable)} reclaimable"
         )
     if plan.unfinished:
-        print(f"no image is removed, because {plan.unfinished} is unfinished and may be running elsewhere")
+        print(f"curated data and tokens stay until {plan.unfinished} is finished; its job may be running")
     if plan.pruning[0]:
         print(f"outputs that give up the images that have left the dataset: {len(plan.pruning[0]):,}")
     total = _size(usage.of(usage.outputs) + images.outside_outputs)

@@ -6,7 +6,7 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 
 from nextscale.assets.home.images.moving import compact_images, prune_images
-from nextscale.assets.home.images.references import MIN_USED, list_indexed_tars
+from nextscale.assets.home.images.references import MIN_USED
 from nextscale.infra.errors import UserError
 from nextscale.pipelines.workspace import disk_usage, image_usage
 from nextscale.pipelines.workspace.disk_usage import Usage
@@ -83,7 +83,9 @@ def plan_cleaning(
         )
         raise UserError(what, needed.name, "Leave it out; `nextscale trace` shows what starts from it")
     if unfinished := image_usage.find_unfinished_user(workspace):
-        folders = [one for one in folders if not list_indexed_tars(one)]
+        # The job and the stages after it also reuse the scores and tokens of the earlier outputs.
+        reused = tuple(f"{workspace.home}/{area}/" for area in ("curated", "tokens"))
+        folders = [one for one in folders if not one.startswith(reused)]
     pruning = image_usage.plan_pruning(workspace, found, folders) if prune and not unfinished else ([], [])
     images = image_usage.measure_images(workspace.home, folders, pruning[0], min_used)
     return CleaningPlan(workspace.home, min_used, found, usage, images, folders, pruning, unfinished)

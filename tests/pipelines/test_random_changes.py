@@ -1,41 +1,61 @@
 """A stateful property test: random changes to a home's files, corrections and takedowns keep it right.
 
 The steps are dealt from a shuffled deck, because hypothesis would need hundreds of trainings to cover them.
-The test uses only commands, pages and files that release 0.5.0 has too, and fails on that release.
+The home has photos, edits and pages, and shares even its few small images.
 """
 
+import io
 import json
 import random
 import re
 import shutil
 from dataclasses import dataclass
 from itertools import count
+from pathlib import Path
 
 import pytest
+from PIL import Image, ImageOps
 from tests.pipelines.pages.test_pages import visit
 from tests.pipelines.test_unified import call
 from tests.unified_inputs import as_options
 
 import nextscale
+from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.jobs.common.formats.curated_tars import captioned_units, iter_unit
+from nextscale.jobs.common.formats.tar_reader import CuratedTar
 from nextscale.jobs.sample_data.scenes.sample import make_sample
 from nextscale.jobs.train.so_far import measurements
+from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.resolve import find_stored
 
 pytestmark = pytest.mark.usefixtures("ray_session")
 
 CHANGES = ("add", "edit", "edit", "edit", "rename", "swap", "remove", "reject", "rewrite", "undo", "forget")
+CHANGES += ("clean", "clean", "prune", "purge", "move", *["change_edits", "change_pages"] * 2)
 STAGE = {"steps": 2, "workers": 1, "packs_per_step": 2, "warmup_steps": 1, "packing.min_balance": 0}
 SETTINGS = {f"stages.finetune.{key}": value for key, value in STAGE.items()} | {
     "sources.t2i.uri": "photos",
     "sources.t2i.shard_records": 5,
     "curation.t2i.captions.template": "sks, {caption}",
+    "sources.edit": {"kind": "pairs", "uri": "edits", "instruction": "Make it a negative."},
+    "sources.web": {"kind": "folder", "uri": "pages"},
+    "stages.finetune.mixture": {"t2i": 1},
+    "curation.edit": {
+        "target": {"style": 1, "other": 1, "recolour": 1},
+        "met": 0,
+        "max_changed": 1,
+        "max_bad": 1,
+        "synthetic": None,
+    },
+    "curation.web": {},
+    "share_images": "always",
     "replay": None,
     "metrics": None,
     "evaluation.stages": [],
     "tokenizer_evaluation.pictures": 2,
     "data_cards": False,
 }
+OTHER_FAMILIES = ("edit/mixed", "web/interleaved")
 RECIPE = ("--recipe", "finetune", *as_options(SETTINGS))
 
 
@@ -60,7 +80,12 @@ class ChangingHome:
     def __init__(self, root, seed):
         self.root, self.home, self.rng, self.numbers = root, root / "home", random.Random(seed), count()
         self.photos, self.forgotten, self.corrections, self.galleries = [], set(), {}, {}
-        (root / "photos").mkdir()
+        self.purged, self.pruned = [], set()
+        for folder in ("photos", "edits/control", "edits/target", "pages"):
+            (root / folder).mkdir(parents=True)
+        for _ in range(3):
+            self.add_edit()
+            self.add_page()
         for _ in range(12):
             self.add()
         succeed(self.home, "run", *RECIPE)
@@ -109,6 +134,44 @@ class ChangingHome:
         self.unlink(photo := self.rng.choice(self.photos))
         self.photos.remove(photo)
 
+    def add_edit(self):
+        image = Image.open(io.BytesIO(make_sample(1, next(self.numbers), 128).png))
+        image.save(self.root / "edits/control" / (name := self.make_name()))
+        ImageOps.invert(image).save(self.root / "edits/target" / name)
+
+    def change_edits(self):
+        name = self.rng.choice(sorted(self.root.glob("edits/target/*"))).name
+        for file in self.root.glob(f"edits/*/{name}"):
+            file.unlink()
+        self.add_edit()
+
+    def add_page(self):
+        (path := self.root / "pages" / self.make_name()).write_bytes(
+            make_sample(2, next(self.numbers), 128).png
+        )
+        words = " ".join("".join(self.rng.choices("abcdefgh", k=5)) for _ in range(20))
+        path.with_suffix(".md").write_text(f"{words}\n\n![]({path.name})\n")
+
+    def change_pages(self):
+        removed, edited = self.rng.sample(sorted(self.root.glob("pages/*.md")), 2)
+        removed.unlink()
+        edited.write_text(f"Another {edited.read_text()}")
+        self.add_page()
+
+    def clean(self):
+        succeed(self.home, "clean", "--yes")
+
+    def prune(self):
+        succeed(self.home, "run", "--select", ",".join(("t2i/corrected", *OTHER_FAMILIES)))
+        for photo in self.photos:
+            photo.curated_as = photo.name
+        succeed(self.home, "clean", "--yes", "--prune-images")
+        self.pruned |= set(self.list_outputs()) - set(self.list_current())
+
+    def move(self):
+        self.root = self.root.rename(self.root.with_name(f"moved-{next(self.numbers)}"))
+        self.home = self.root / "home"
+
     def correct(self, action, text):
         photo = self.choose(is_curated=True)
         (self.root / "table.csv").write_text(f"record,action,text\n{photo.curated_as},{action},{text}\n")
@@ -126,11 +189,15 @@ class ChangingHome:
         del self.corrections[number := self.rng.choice(list(self.corrections))]
         succeed(self.home, "correct", "--undo", str(number), "--apply")
 
-    def forget(self):
+    def forget(self, *options):
         self.forgotten.add(photo := self.choose(is_curated=True))
         rows = nextscale.Project(home=self.home).catalogue("t2i/scored").to_pylist()
         (id_,) = (row["sample_id"] for row in rows if row["source"] == photo.curated_as)
-        succeed(self.home, "forget", f"{id_:016x}", "--yes")
+        succeed(self.home, "forget", f"{id_:016x}", "--yes", *options)
+
+    def purge(self):
+        self.forget("--purge")
+        self.purged = [photo.data for photo in self.forgotten]
 
     def run(self):
         succeed(self.home, "run")
@@ -143,13 +210,39 @@ class ChangingHome:
     def read_losses(self):
         return measurements(find_stored(None, str(self.home), None).place.folder)["loss"].to_pylist()
 
+    def list_outputs(self):
+        return [file.parent.relative_to(self.home) for file in self.home.glob("curated/**/manifest.parquet")]
+
+    def list_current(self):
+        return [Path(one.folder).relative_to(self.home) for one in resume(str(self.home)).places()]
+
+    def check_outputs(self):
+        """Read every image of every kept output, and look for the purged images in all tars."""
+        for output in self.list_outputs():
+            for file in (
+                one for one in read_manifest(str(self.home / output)).files if one.path.endswith(".tar")
+            ):
+                tar = CuratedTar(str(self.home / output), file.path)
+                assert 0 <= file.rows - len(list(tar.iter_documents())) <= len(self.purged)
+                assert all(
+                    tar.read(one) for one in tar.members if not (one.is_pruned and output in self.pruned)
+                )
+        stored = b"".join(file.read_bytes() for file in self.home.rglob("*.tar*"))
+        assert not any(data in stored for data in self.purged)
+
     def check_documents(self):
         """Compare the documents with the model, and with a new home of the same files and decisions."""
         new, key = self.root / f"new-{next(self.numbers)}", "t2i/corrected"
         new.mkdir()
         for file in (*self.home.glob("corrections.json"), *self.home.glob("forgotten*")):
             shutil.copy(file, new)
-        succeed(new, "run", *RECIPE, "--select", key)
+        succeed(
+            new, "run", *RECIPE, "--set", "share_images=false", "--select", ",".join((key, *OTHER_FAMILIES))
+        )
+        succeed(self.home, "run", "--select", ",".join(OTHER_FAMILIES))
+        for other in OTHER_FAMILIES:
+            assert len(documents := self.read_documents(self.home, other)) == 3
+            assert documents == self.read_documents(new, other)
         documents, of_new = (self.read_documents(home, key) for home in (self.home, new))
         assert documents == of_new
         texts = {one: one.caption for one in self.photos} | dict(self.corrections.values())
@@ -191,11 +284,13 @@ def read_gallery(visitor, model):
 
 @pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.chaos) for seed in (1, 2))])
 def test_a_home_stays_right_through_random_changes(tmp_path, seed):
-    home = ChangingHome(tmp_path, seed)
+    home = ChangingHome(tmp_path / "project", seed)
     changes = ["reject", "rewrite", *home.rng.sample(CHANGES, len(CHANGES))]
     for number, training in enumerate(home.rng.sample(("run", "go_on", "go_on"), 3)):
-        for step in (*changes[5 * number : 5 * number + 5], training):
+        for step in (*changes[8 * number : 8 * number + 8], training):
             print(step)
             getattr(home, step)()
+            home.check_outputs()
         home.check_documents()
         home.check_models()
+    assert any(home.home.glob("shared-images/*/*.tar"))

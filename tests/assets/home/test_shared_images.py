@@ -1,0 +1,228 @@
+"""Outputs share their images, and no removal, pruning, purge or kill loses an image that is in use."""
+
+import hashlib
+import os
+import random
+import shutil
+from itertools import count
+from pathlib import Path
+
+import pyarrow.parquet as pq
+import pytest
+
+from nextscale.assets.home.images.moving import compact_images, prune_images, remove_documents
+from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.document import format_id
+from nextscale.infra.outputs.formats import NewerFormatError
+from nextscale.infra.outputs.manifest import Manifest, Output, read_manifest
+from nextscale.jobs.common.formats.curated_tars import captioned_units, iter_unit, tar_bytes
+from nextscale.jobs.common.formats.known_images import KnownImages, add_index, read_indexes
+from nextscale.jobs.common.formats.tar_index import DamagedTarError
+from nextscale.jobs.common.formats.tar_reader import CuratedTar
+from nextscale.jobs.common.formats.tar_writer import SharingOutput, publish_documents
+from nextscale.jobs.curate.documents import drawing_document
+from nextscale.pipelines.datasets.pipeline import pipeline_of
+from nextscale.pipelines.workspace.disk_usage import remove_outputs
+from nextscale.pipelines.workspace.image_usage import measure_images
+
+FIRST, SECOND, THIRD = range(12), [0, 1, 2, 3, 4, 6, 11, 20], [0, 1, 2, 3, 6, 20, 21]
+
+
+@pytest.fixture(autouse=True)
+def skip_syncing(monkeypatch):
+    monkeypatch.setattr(os, "sync", lambda: None)
+
+
+def make_image(number):
+    return random.Random(number).randbytes(30_000 + number)
+
+
+def make_documents(numbers):
+    def make(number):
+        sha256 = hashlib.sha256(data := make_image(number)).hexdigest()
+        image = {"format": "jpg", "width": 1, "height": 1, "sha256": sha256}
+        return drawing_document(number, "t2i", [image], [data], f"caption <{number}>", {})
+
+    return list(map(make, numbers))
+
+
+def locate(home, version):
+    return f"{home}/curated/t2i/captioned/t2i-0000/{version:016x}"
+
+
+def publish(home, version, numbers, earlier=(), shares=True):
+    folder, documents = locate(home, version), make_documents(numbers)
+    images = KnownImages(read_indexes([f"{one}/{tar}" for one in earlier for tar in captioned_units(one)]))
+    output = SharingOutput(folder, images, 0) if shares else Output(folder)
+    files = [publish_documents(output, f"data/{at}.tar", documents[at : at + 6]) for at in (0, 6)]
+    output.commit(
+        Manifest(asset="t2i/captioned", partition=None, fingerprint="f", files=files, counts=Counts())
+    )
+    return folder
+
+
+def publish_versions(home):
+    first = publish(home, 1, FIRST)
+    second = publish(home, 2, SECOND, [first])
+    return first, second, publish(home, 3, THIRD, [second])
+
+
+def read(folder):
+    return [pair for tar in captioned_units(folder) for pair in iter_unit(folder, tar)]
+
+
+def read_files(home):
+    return {
+        one.uri.removeprefix(str(home)): storage.read_bytes(one.uri) for one in storage.list_files(str(home))
+    }
+
+
+def list_stored(home):
+    """Return the number of each image in the home's files, once for each copy."""
+    data = b"".join(read_files(home).values())
+    return [number for number in range(30) for _ in range(data.count(make_image(number)[:64]))]
+
+
+def clean(home, min_used=0.5):
+    remove_outputs(str(home), [locate(home, 1)])
+    compact_images(str(home), min_used)
+
+
+def prune(home):
+    prune_images(str(home), [locate(home, 1), locate(home, 2)], [locate(home, 3)])
+    compact_images(str(home), 1)
+
+
+def purge(home):
+    remove_documents(str(home), {format_id(4), format_id(11)})
+    compact_images(str(home), 1)
+
+
+@pytest.mark.parametrize("store", ["tmp_path", "s3_root"])
+def test_each_image_is_stored_once_until_nothing_uses_it(request, store):
+    home = f"{request.getfixturevalue(store)}/home"
+    first, second, third = publish_versions(home)
+    assert storage.read_bytes(f"{first}/data/0.tar") == tar_bytes(make_documents(range(6)))
+    assert list_stored(home) == [*FIRST, 20, 21]
+    open_tar, usage = CuratedTar(third, "data/0.tar"), measure_images(home, [first], [], 0.5)
+    assert open_tar.index
+    clean(home)
+    assert list_stored(home) == sorted({*SECOND, *THIRD, 5}), "only the mostly unused tar is rewritten"
+    assert usage.reclaimable == pytest.approx(4 * 32_000, rel=0.15)
+    assert [read(second), read(third)] == [make_documents(SECOND), make_documents(THIRD)]
+    assert list(open_tar) == make_documents(THIRD[:6]), "a reader follows the images that have moved"
+    clean(home, min_used=1)
+    assert list_stored(home) == sorted({*SECOND, *THIRD})
+
+
+def test_a_shared_output_equals_a_whole_output_also_after_a_move(tmp_path):
+    publish_versions(tmp_path / "old")
+    shared = locate((tmp_path / "old").rename(tmp_path / "curated"), 3)
+    whole = publish(tmp_path / "new", 1, THIRD)
+    assert not Path(shared, "data/0.tar").exists()
+    assert read_manifest(shared).hash == read_manifest(whole).hash
+    assert read_manifest(publish(tmp_path / "new", 2, SECOND)).hash != read_manifest(whole).hash
+    assert [one["0.jpg"] for one in pipeline_of([shared], (), None)] == list(map(make_image, THIRD))
+
+
+def test_turning_sharing_on_keeps_the_hash_of_equal_documents(tmp_path):
+    old = publish(tmp_path, 1, FIRST, shares=False)
+    for file in read_manifest(old).files:
+        Path(old, file.path).with_suffix(".index").unlink()
+        add_index(f"{old}/{file.path}", file)
+    assert read_manifest(publish(tmp_path, 2, FIRST, [old])).hash == read_manifest(old).hash
+    assert list_stored(tmp_path) == list(FIRST)
+
+
+def test_a_pruned_output_keeps_its_texts_and_the_current_images(tmp_path):
+    first, *_ = publish_versions(tmp_path)
+    prune(tmp_path)
+    assert list_stored(tmp_path) == THIRD
+    pairs = list(CuratedTar(first, "data/0.tar"))
+    assert pairs[:4] == make_documents(range(4))
+    assert pairs[5][0] == make_documents([5])[0][0]
+    with pytest.raises(UserError, match="has left the dataset"):
+        dict(pairs[5][1])
+
+
+def test_a_purge_erases_the_image_and_its_text_everywhere(tmp_path):
+    first, second, _ = publish_versions(tmp_path)
+    assert b"caption <4>" in b"".join(read_files(tmp_path).values())
+    purge(tmp_path)
+    assert list_stored(tmp_path) == sorted({*FIRST, 20, 21} - {4, 11})
+    assert b"caption <4>" not in b"".join(read_files(tmp_path).values())
+    for folder, numbers in ((first, FIRST), (second, SECOND)):
+        assert read(folder) == make_documents(one for one in numbers if one not in (4, 11))
+
+
+def update(home):
+    publish(home, 4, [*THIRD[1:], 22, 23], [locate(home, 3)])
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("operation", [update, clean, prune, purge])
+def test_a_kill_before_any_write_loses_nothing_and_changes_no_byte(tmp_path, monkeypatch, operation):
+    publish_versions(tmp_path / "start")
+    operation(whole := shutil.copytree(tmp_path / "start", tmp_path / "whole"))
+
+    def kill_at(write, calls, moment):
+        def call(*arguments):
+            if next(calls) == moment:
+                raise KeyboardInterrupt
+            return write(*arguments)
+
+        return call
+
+    for moment in count():
+        home, calls = shutil.copytree(tmp_path / "start", tmp_path / str(moment)), count()
+        with monkeypatch.context() as patch:
+            for name in ("publish_parts", "remove", "copy"):
+                patch.setattr(storage, name, kill_at(getattr(storage, name), calls, moment))
+            try:
+                operation(home)
+                break
+            except KeyboardInterrupt:
+                assert read(locate(home, 3)) == make_documents(THIRD)
+        operation(home)
+        assert read_files(home) == read_files(whole), f"killed before write {moment}"
+    assert moment > 3
+
+
+@pytest.mark.parametrize("store", ["tmp_path", "s3_root"])
+@pytest.mark.parametrize("damage", [lambda _: None, lambda data: data[:100], lambda data: data[::-1]])
+def test_a_damaged_tar_is_named_and_no_longer_shared(request, store, damage):
+    first, _, third = publish_versions(home := f"{request.getfixturevalue(store)}/home")
+    data = damage(storage.read_bytes(tar := f"{first}/data/0.tar"))
+    storage.publish_bytes(tar, data) if data else storage.remove(tar)
+    with pytest.raises(DamagedTarError, match=tar):
+        read(third)
+    assert read(publish(home, 4, THIRD, [third])) == make_documents(THIRD)
+
+
+@pytest.mark.parametrize(
+    "path", ["../other.tar", "/etc/a.tar", "curated/../../a.tar", "recipes/current.yaml"]
+)
+def test_an_index_that_leaves_the_tars_of_the_home_is_refused_and_stops_cleaning(tmp_path, path):
+    *_, third = publish_versions(tmp_path)
+    table = pq.read_table(file := f"{third}/data/0.index")
+    pq.write_table(table.set_column(3, "tar", [[path] * len(table)]), file)
+    for refused in (lambda: read(third), lambda: clean(tmp_path)):
+        with pytest.raises(DamagedTarError, match=file):
+            refused()
+    assert list_stored(tmp_path) == [*FIRST, 20, 21]
+
+
+def test_an_index_of_a_newer_release_is_refused(tmp_path):
+    table = pq.read_table(file := f"{publish(tmp_path, 1, FIRST)}/data/0.index")
+    pq.write_table(table.replace_schema_metadata({"nextscale": '{"format": 2}'}), file)
+    with pytest.raises(NewerFormatError):
+        read(locate(tmp_path, 1))
+
+
+def test_a_worker_notices_a_tar_that_was_stored_short(tmp_path, monkeypatch):
+    write = storage.publish_parts
+    monkeypatch.setattr(storage, "publish_parts", lambda uri, parts: write(uri, [parts[0][:-1]]))
+    with pytest.raises(UserError, match="differs from what was written"):
+        publish(tmp_path, 1, FIRST)
