@@ -174,12 +174,15 @@ def require_idle(workspace: Workspace) -> None:
 
 def remove_outputs(home: str, folders: Sequence[str]) -> None:
     """Delete outputs and checkpoints in order, but keep the images that other outputs refer to."""
-    curated = [one for one in folders if one.startswith(f"{home}/curated/")]
+    curated = (one for one in folders if one.startswith(f"{home}/curated/"))
+    with_tars = dict.fromkeys(
+        one for one in curated if any(file.uri.endswith(".tar") for file in storage.list_files(one))
+    )
     # The other folders go first, because keeping images needs a little space, and the disk may be full.
-    for folder in (one for one in folders if not one.startswith(f"{home}/curated/")):
+    for folder in (one for one in folders if one not in with_tars):
         remove(folder)
-    release_outputs(home, curated)
-    for folder in curated:
+    release_outputs(home, with_tars)
+    for folder in with_tars:
         remove(folder)
 
 

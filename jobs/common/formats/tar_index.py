@@ -68,6 +68,11 @@ class Member(NamedTuple):
         """Describe the bytes of a member that is not stored yet."""
         return cls(name, len(data), hashlib.sha256(data).digest())
 
+    @classmethod
+    def holding(cls, name: str, data: bytes) -> Member:
+        """Describe bytes, and keep them as the member's `content`."""
+        return cls.of(name, data)._replace(content=data)
+
     @property
     def is_document(self) -> bool:
         """Whether the member is a JSON document, and not an image."""

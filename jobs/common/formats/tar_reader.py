@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import hashlib
 import threading
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
-from typing import IO, cast
+from typing import IO, Any, cast
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
@@ -179,8 +179,23 @@ class StoredMedia(Mapping[str, bytes]):
         return len(self.members)
 
 
+class StoredImages(Sequence[bytes]):
+    """A list of images whose checksums are known. Each image is read when it is accessed."""
+
+    def __init__(self, members: Iterable[Member]) -> None:
+        self.members = list(members)
+
+    def __getitem__(self, at: Any) -> Any:
+        return StoredImages(self.members[at]) if isinstance(at, slice) else read_stored(self.members[at])
+
+    def __len__(self) -> int:
+        return len(self.members)
+
+
 def read_stored(member: Member) -> bytes:
     """Read a member from its file, or raise `DamagedTarError` if the file is missing or has changed."""
+    if member.content is not None:
+        return member.content
     return _verify(member, _fetch([member])[member.name])
 
 

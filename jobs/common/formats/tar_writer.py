@@ -129,7 +129,7 @@ def _describe_members(
                 new[known[name]] = data
             members.append(known[name])
         text = document.model_dump_json().encode()
-        members.append(Member.of(f"{format_id(document.sample_id)}.json", text)._replace(content=text))
+        members.append(Member.holding(f"{format_id(document.sample_id)}.json", text))
     return members, new
 
 

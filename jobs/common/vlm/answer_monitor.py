@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 from collections import Counter, defaultdict
 from collections.abc import Mapping
 from typing import Any
@@ -41,7 +40,7 @@ def hash_topic(question: Question[Any]) -> str:
     """
     if "score" in question.answer.model_fields:
         return digest(dict(question.values))[:16]
-    return digest([hashlib.sha256(image).hexdigest() for image in question.images])[:16]
+    return digest(question.checksums)[:16]
 
 
 def should_differ(reply: Reply[Any]) -> bool:

@@ -2,12 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+import hashlib
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Generic, Literal, Protocol, TypeVar
 
 from pydantic import BaseModel
 
+from nextscale.jobs.common.formats.tar_reader import StoredImages
 from nextscale.jobs.common.media.images import MAX_PIXELS
 
 A = TypeVar("A", bound=BaseModel)
@@ -41,10 +43,17 @@ class Question(Generic[A]):
     key: str
     prompt: str
     answer: type[A]
-    images: tuple[bytes, ...] = ()
+    images: Sequence[bytes] = ()
     values: Mapping[str, str] = field(default_factory=dict)
     own: A | None = None
     max_pixels: int = MAX_PIXELS
+
+    @property
+    def checksums(self) -> list[str]:
+        """The hex SHA-256 of each image. Stored images are not read, so a cached answer costs no reading."""
+        if isinstance(self.images, StoredImages):
+            return [one.sha256.hex() for one in self.images.members]
+        return [hashlib.sha256(data).hexdigest() for data in self.images]
 
 
 @dataclass(frozen=True)

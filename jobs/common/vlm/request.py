@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import hashlib
 import re
 from dataclasses import dataclass, field
 from typing import Any, Generic
@@ -125,7 +124,7 @@ def prepare(question: Question[A], settings: Asked) -> Request[A]:
     schema.pop("description", None)
     ending = "" if question.prompt in prompts else released_ending(question.prompt)
     content = {
-        "images": [hashlib.sha256(data).hexdigest() for data in question.images],
+        "images": question.checksums,
         "text": text + ending,
         "schema": schema,
         **{name: value for name, value in as_compared(settings).items() if name in _CACHE_KEY_SETTINGS},

@@ -23,7 +23,9 @@ from nextscale.infra.outputs.catalogue import count_rows
 from nextscale.infra.outputs.document import format_id
 from nextscale.infra.outputs.manifest import Manifest, Output, read_manifest
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.common.formats.tar_writer import publish_documents
+from nextscale.jobs.common.formats.tar_index import Member
+from nextscale.jobs.common.formats.tar_reader import StoredImages, StoredMedia, read_stored
+from nextscale.jobs.common.formats.tar_writer import get_known_images, publish_documents
 from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.common.vlm.answers import SubjectVerdict
 from nextscale.jobs.common.vlm.question import Question, Reply
@@ -42,7 +44,7 @@ from nextscale.jobs.curate.catalogue import (
     with_stage,
 )
 from nextscale.jobs.curate.faces.blur import blur_documents
-from nextscale.jobs.curate.originals import UNIT_BYTES, ShardRows, read_originals, select_rows
+from nextscale.jobs.curate.originals import UNIT_BYTES, UNPADDED_BOX, ShardRows, read_originals, select_rows
 from nextscale.jobs.curate.pictures.settings import Captions
 from nextscale.jobs.curate.pictures.thresholds import ENCODER, OWN, thresholds_of
 from nextscale.jobs.curate.redaction.apply import redact_documents
@@ -181,14 +183,7 @@ class ConfirmWorker(VlmWorker[PairBatch]):
             UserError: the model is not available.
         """
         part, vlm = unit.payload, self._settings.vlm
-        images: dict[str, bytes] = {}
-        shown: dict[str, Row] = {}
-        for shard in part.shards:
-            rows = tuple(row for row in part.pictures.values() if row["shard"] == shard.name)
-            for row, image in read_originals(
-                ShardRows(shard, rows), self._settings.source, skip_changed=True
-            ):
-                shown[row["source"]], images[row["source"]] = row, image
+        shown, images = self._find_images(part)
         pairs, verdicts, documents = [], list[Row](), []
         for pair in part.pairs:
             if all(pair[side] in images for side in SIDES):
@@ -201,7 +196,10 @@ class ConfirmWorker(VlmWorker[PairBatch]):
             row = judge_pair(pair, part.pictures[pair["target"]], reply, own)
             if row["status"] == "kept":
                 row["unit"] = unit.name
-                documents.append(pair_document(pair | row, shown, images))
+                own_images = {pair[side]: images[pair[side]] for side in SIDES}
+                document, names = pair_document(pair | row, shown, dict.fromkeys(own_images, b""))
+                members = dict(zip(names, own_images.values(), strict=True))
+                documents.append((document, StoredMedia(members, read_stored)))
             verdicts.append(row)
         table = pa.Table.from_pylist(verdicts, schema=VERDICTS)
         files = [self._output.publish_table(f"data/{unit.name}.verdicts.parquet", table)]
@@ -212,8 +210,24 @@ class ConfirmWorker(VlmWorker[PairBatch]):
             files.append(publish_documents(self._output, f"data/{unit.name}.tar", final))
         return UnitResult(table, files)
 
+    def _find_images(self, part: PairBatch) -> tuple[dict[str, Row], dict[str, Member]]:
+        """Return the rows and the images of a unit by name. Only the images that the home lacks are read."""
+        known, shown = get_known_images(self._output), dict(part.pictures)
+        images = {
+            name: member
+            for name, row in shown.items()
+            if not row.get(UNPADDED_BOX.name) and (member := known.find(bytes.fromhex(row["sha256"]), name))
+        }
+        for shard in part.shards:
+            rows = tuple(
+                row for name, row in shown.items() if row["shard"] == shard.name and name not in images
+            )
+            for row, data in read_originals(ShardRows(shard, rows), self._settings.source, skip_changed=True):
+                shown[row["source"]], images[row["source"]] = row, Member.holding(row["source"], data)
+        return shown, images
+
     def _ask(
-        self, pair: Row, part: PairBatch, images: dict[str, bytes]
+        self, pair: Row, part: PairBatch, images: dict[str, Member]
     ) -> tuple[Question[SubjectVerdict], Own | None]:
         """Build the VLM question that asks whether the two images of a pair share a subject.
 
@@ -224,7 +238,8 @@ class ConfirmWorker(VlmWorker[PairBatch]):
         for source in (pair[side] for side in SIDES):
             row = part.pictures[source]
             pixels = row["width"] * row["height"]
-            told.append(Told(images[source], pixels, row["caption"], row["truth"], row["group"]))
+            data = read_stored(images[source]) if row["truth"] else b""  # Only a scene's pixels are judged.
+            told.append(Told(data, pixels, row["caption"], row["truth"], row["group"]))
         is_asked = not isinstance(self._settings.vlm, SourceText)
         look_alike = pair.get(ADJUSTED if ADJUSTED in pair else "similarity", -1.0) >= self._alike_from
         own = None if is_asked else own_verdict(told[0], told[1], self._words, look_alike)
@@ -232,7 +247,7 @@ class ConfirmWorker(VlmWorker[PairBatch]):
             format_id(pair["sample_id"]),
             "subject_match",
             SubjectVerdict,
-            images=tuple(one.image for one in told),
+            images=StoredImages(images[pair[side]] for side in SIDES),
             own=own.verdict if own else None,
             max_pixels=max(one.pixels for one in told),
         )

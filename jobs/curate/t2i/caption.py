@@ -12,7 +12,7 @@ has one row per input record of the drop, including the records that earlier sta
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -26,7 +26,8 @@ from nextscale.infra.outputs.document import Document, ImageSegment, format_id
 from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.formats.curated_tars import LARGEST_SQUARE, Media
-from nextscale.jobs.common.formats.tar_writer import get_known_images
+from nextscale.jobs.common.formats.tar_reader import StoredImages, StoredMedia
+from nextscale.jobs.common.formats.tar_writer import SharingOutput, get_known_images
 from nextscale.jobs.common.runtime.earlier import Earlier
 from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.common.vlm.answers import Caption
@@ -170,7 +171,6 @@ def _request_captions(
     units = [Unit(f"asked-{unit.name}", unit.payload, unit.size) for unit in units]
     unblurred = None if spec.settings.blur_faces else earlier
     arguments = (spec.settings, vlm, spec.cache, spec.inference, unblurred)
-    spec = spec.model_copy(update={"sharing": None})  # These units write no documents.
     return run_vlm_units(spec, report, units, Describer, arguments, [vlm], "captions")
 
 
@@ -268,15 +268,36 @@ class Describer(VlmWorker[ShardRows]):
         entry = self._output.publish_table(f"data/{unit.name}.parquet", table)
         return UnitResult(table, [entry])
 
+    def _list_images(self, part: ShardRows) -> Iterable[tuple[Row, Sequence[bytes]]]:
+        """Return a unit's rows with their cropped images. An image that the home has is not read yet."""
+        source = self._settings.source
+        if not isinstance(self._output, SharingOutput):
+            return ((row, (data,)) for row, data in _read_cropped(part, source, self._earlier))
+        found: dict[str, Sequence[bytes]] = {}
+        for row in part.rows:
+            if not _is_cropped(row):
+                if member := self._output.images.find(bytes.fromhex(row["sha256"])):
+                    found[row["source"]] = StoredImages([member])
+            elif (
+                self._earlier
+                and (pair := self._earlier.get(row["sample_id"]))
+                and isinstance(pair[1], StoredMedia)
+            ):
+                found[row["source"]] = StoredImages(pair[1].members.values())
+        rest = ShardRows(part.shard, tuple(row for row in part.rows if row["source"] not in found))
+        found |= {row["source"]: (data,) for row, data in _read_cropped(rest, source, self._earlier)}
+        # The order must not depend on which images were stored, because the replies are published in it.
+        return [(row, found[row["source"]]) for row in part.rows if row["source"] in found]
+
     def _questions(self, part: ShardRows) -> Iterator[Question[Caption]]:
         # A caption must not name what the crop removes.
-        for row, image in _read_cropped(part, self._settings.source, self._earlier):
+        for row, images in self._list_images(part):
             text, _, _ = judge_caption(row["caption"], row["caption_problem"], self._settings.captions)
             yield Question(
                 key=format_id(row["sample_id"]),
                 prompt="caption",
                 answer=Caption,
-                images=(image,),
+                images=images,
                 values={"caption": text or ""},
                 own=Caption(caption=text) if text else None,
             )
