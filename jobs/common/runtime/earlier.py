@@ -10,9 +10,11 @@ Shapes: N is the number of records in the earlier outputs.
 from __future__ import annotations
 
 import tarfile
+from array import array
 from collections import OrderedDict
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
+from operator import itemgetter
 from typing import Any, Generic, TypeVar
 
 import numpy as np
@@ -74,6 +76,31 @@ class Earlier(Generic[T]):
         return self._loaded[uri].get(key if name is None else name)
 
 
+class _LazyRows(Mapping[int, T]):
+    """The results in a table by key. Rows become Python objects only when they are requested.
+
+    The first requests convert one row each. After many requests, converting the whole table is faster.
+    """
+
+    def __init__(self, table: pa.Table, spans: Mapping[int, slice], pick: Callable[[list[Row]], T]) -> None:
+        self._table, self._spans, self._pick = table, spans, pick
+        self._requests = 0
+        self._rows: list[Row] = []
+
+    def __getitem__(self, key: int) -> T:
+        span = self._spans[key]
+        self._requests += 1
+        if not self._rows and self._requests > len(self._table) // 16:
+            self._rows = self._table.to_pylist()
+        return self._pick(self._rows[span] or self._table[span].to_pylist())
+
+    def __iter__(self) -> Iterator[int]:
+        return iter(self._spans)
+
+    def __len__(self) -> int:
+        return len(self._spans)
+
+
 def earlier_rows(folders: Sequence[str], suffix: str, column: str = "sample_id") -> Earlier[Row]:
     """Index the reusable rows of earlier outputs by a column of ids or checksums.
 
@@ -82,9 +109,18 @@ def earlier_rows(folders: Sequence[str], suffix: str, column: str = "sample_id")
     """
     manifests = ((folder, find_manifest(folder)) for folder in folders)
     uris = [storage.join(folder, path) for folder, one in manifests if one for path in one.paths(suffix)]
-    keys = partial(_load_or_empty, partial(rows_by, column=column, columns=[column, "reason"]))
-    found = storage._concurrently(keys, uris, folders[0]) if uris else []
-    return Earlier(dict(zip(uris, found, strict=True)), partial(rows_by, column=column))
+    load_keys = partial(_load_or_empty, partial(_index_rows, column=column, columns=[column, "reason"]))
+    found = storage._concurrently(lambda uri: array("Q", load_keys(uri)), uris, folders[0]) if uris else []
+    return Earlier(dict(zip(uris, found, strict=True)), partial(_index_rows, column=column))
+
+
+def _index_rows(uri: str, column: str, columns: list[str] | None = None) -> Mapping[int, Row]:
+    """Read a table, and index its rows as `rows_by` does, without converting them."""
+    table = read_table(uri, columns)
+    reasons = table["reason"].to_pylist() if "reason" in table.column_names else [None] * len(table)
+    values = enumerate(table[column].to_pylist())
+    spans = {key_of(value): slice(at, at + 1) for at, value in values if not reasons[at]}
+    return _LazyRows(table, spans, itemgetter(0))
 
 
 def earlier_row_ranges(folders: Sequence[str]) -> Earlier[list[Row]]:
@@ -99,12 +135,13 @@ def earlier_row_ranges(folders: Sequence[str]) -> Earlier[list[Row]]:
     return Earlier(keys, _read_row_ranges)
 
 
-def _read_row_ranges(receipt_uri: str) -> dict[int, list[Row]]:
+def _read_row_ranges(receipt_uri: str) -> Mapping[int, list[Row]]:
     receipt = Receipt.model_validate_json(storage.read_bytes(receipt_uri))
-    rows = read_table(storage.join(receipt_uri.rpartition("/units/")[0], receipt.files[0].path)).to_pylist()
+    rows = read_table(storage.join(receipt_uri.rpartition("/units/")[0], receipt.files[0].path))
     if len(rows) != receipt.files[0].rows:  # A purge has removed rows, so the indices are wrong.
         return {}
-    return {key: rows[start : start + count] for key, start, count in receipt.metadata.get(ROW_RANGES, ())}
+    ranges = receipt.metadata.get(ROW_RANGES, ())
+    return _LazyRows(rows, {key: slice(start, start + count) for key, start, count in ranges}, list)
 
 
 def rows_by(uri: str, column: str = "sample_id", columns: list[str] | None = None) -> dict[int, Row]:
