@@ -1,8 +1,8 @@
 """Cache the results of shards by content, so that an unchanged shard is not processed twice.
 
 The listing of a source identifies files by size and modification time, since it cannot read them all. A
-source that was copied with new times is therefore listed as changed, and so is a whole drop in which one file
-changed. A stage is about to read the shard anyway, so this cache can use checksums of the content instead.
+source that was copied with new times is therefore listed as changed, and `unchanged.py` recognises none of
+its files. A stage is about to read such a shard anyway, so this cache can use checksums of the content.
 """
 
 from __future__ import annotations

@@ -19,8 +19,11 @@ from nextscale.infra.outputs.splits import SPLIT
 from nextscale.jobs.common.media.images import decode_rgba
 from nextscale.jobs.common.media.padding import Box
 from nextscale.jobs.common.media.portable import encode_png_or_jpeg
+from nextscale.jobs.common.runtime.earlier import Earlier
+from nextscale.jobs.common.runtime.unit_progress import count_reused
 from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.ingest.sources import AnyRecord, Record
+from nextscale.jobs.ingest.sources.layouts.member_offsets import read_members
 from nextscale.jobs.ingest.sources.read import read_pictures
 from nextscale.jobs.ingest.sources.settings import Source
 from nextscale.jobs.ingest.sources.shards import Shard
@@ -70,6 +73,14 @@ def plan_units(
             unit_name = f"{name}-{number:03d}" if number else name
             units.append(Unit(unit_name, ShardRows(by_name[name], tuple(part)), len(part)))
     return units
+
+
+def take_earlier(part: ShardRows, earlier: Earlier[Row] | None) -> tuple[dict[str, Row], ShardRows]:
+    """Return the earlier results for a unit's sample ids by record name, and the rows that have no result."""
+    results = ((row["source"], earlier.get(row["sample_id"])) for row in part.rows) if earlier else ()
+    found = {name: result | {"source": name} for name, result in results if result}
+    count_reused(len(found))
+    return found, ShardRows(part.shard, tuple(row for row in part.rows if row["source"] not in found))
 
 
 def tar_units(folder: str) -> list[Unit[str]]:
@@ -124,6 +135,7 @@ def read_originals(
     """Re-read a unit's images from the source, and yield each row with its image's bytes, in shard order.
 
     A padded image is cropped, and its row gets the new format and checksum, unless `keep_padding` is set.
+    Of an uncompressed tar, only the byte ranges of these images are read.
 
     Raises:
         UserError: an image changed or vanished after it was measured. With `skip_changed`, its row is skipped
@@ -133,6 +145,15 @@ def read_originals(
     def same(row: Row, record: Record) -> bool:
         return record.image is not None and hashlib.sha256(record.image).hexdigest() == row["sha256"]
 
+    left = {row["source"]: row for row in part.rows}
+    for name, data in read_members(source, part.shard, part.sources) if left else ():
+        if hashlib.sha256(data).hexdigest() != left[name]["sha256"]:
+            break
+        row = left.pop(name)
+        yield (row, data) if keep_padding else remove_padding(row, data)
+    if not left:
+        return
+    part = ShardRows(part.shard, tuple(left.values()))
     largest = max(row["bytes"] for row in part.rows)
     records = read_pictures(source, part.shard, largest, part.sources)
     for row, record in match(part, records, same, "image", skip_changed=skip_changed):

@@ -23,7 +23,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.outputs.catalogue import SOURCE_CHANGED, Counts, count_rows
-from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, Receipt, read_manifest
+from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, Receipt, read_manifest, read_table
 from nextscale.infra.outputs.splits import REASONS, SPLIT, TEST
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.runtime.attempts import (
@@ -53,19 +53,17 @@ from nextscale.jobs.curate.catalogue import (
     rejected_before,
 )
 from nextscale.jobs.curate.forgotten import REASON, ForgottenImages, read_signatures
-from nextscale.jobs.curate.once import once
+from nextscale.jobs.curate.once import Work, once
 from nextscale.jobs.curate.record_keys import hash_record
+from nextscale.jobs.curate.unchanged import RANGE, Rows, UnchangedFiles, join_rows
+from nextscale.jobs.curate.unchanged import SUFFIX as SUFFIX
 from nextscale.jobs.ingest.sources import AnyRecord, VideoRecord
 from nextscale.jobs.ingest.sources.listings.changed_files import is_missing_file, make_changed_record
 from nextscale.jobs.ingest.sources.places import video_of
 from nextscale.jobs.ingest.sources.selection.rows import has_content
 from nextscale.jobs.ingest.sources.shards import Shard, publish_shards, read_shards, without_versions
 
-SUFFIX = ".scores.parquet"
-
 _SPLIT = pa.field(SPLIT, pa.string())
-_RANGE = pa.field("range", pa.list_(pa.uint64()))
-"""A column that is never published. In a reusable record's first row, it has the hash and the row count."""
 
 Row = dict[str, Any]
 R = TypeVar("R", bound=AnyRecord)
@@ -124,6 +122,7 @@ def measure(
     output = Output(spec.output)
     ((folder,),) = spec.inputs.values()
     shards = read_shards(folder)
+    takedowns = storage.sha256(spec.forgotten) if spec.forgotten and spec.cache else ""
     images = ForgottenImages(read_signatures(spec.forgotten)) if spec.forgotten else None
     measures = replace(
         measures, find_earlier=partial(_find_earlier, earlier_row_ranges(spec.earlier), images)
@@ -131,7 +130,11 @@ def measure(
     if images:
         measures = replace(measures, row=partial(_measure_unless_forgotten, measures, images))
     units = [Unit(shard.name, shard, max(1, shard.records)) for shard in shards]
-    work = once(spec, partial(measure_shard, output=output, measures=measures, session=new_session()))
+    session = new_session()
+    work = once(spec, partial(measure_shard, output=output, measures=measures, session=session))
+    if spec.cache:
+        unchanged = UnchangedFiles(spec, measures.record, measures.full_schema, takedowns, images)
+        work = partial(_update_shard, output, measures, session, unchanged, work)
     counted = noun if all(shard.records for shard in shards) else "shards"
     receipts = run_units(output, units, work, report, spec.resources, noun=counted, tries=TRIES_IF_COUNTED)
     close_attempts(output, report)
@@ -161,6 +164,12 @@ def read_scores(folder: str, schema: pa.Schema, without: tuple[str, ...] = ()) -
     files = [file for file in read_manifest(folder).files if file.path.endswith(SUFFIX)]
     scores = read_parts(folder, files, _drop_fields(schema, without).append(_SPLIT))
     return scores.filter(scores["reason"].is_null())
+
+
+def read_record_order(folder: str, shard: Shard) -> list[str]:
+    """Return the names of a shard's records in the order of the source, from a measuring stage's output."""
+    table = read_table(storage.join(folder, f"data/{shard.name}{SUFFIX}"), ["source"])
+    return cast(list[str], table["source"].to_pylist())
 
 
 def publish_decided(
@@ -209,6 +218,37 @@ def _check_errors(
     raise UserError(what, first["source"], "Fix the cause and run again")
 
 
+def _update_shard(
+    output: Output,
+    measures: Measures[Any],
+    session: str,
+    unchanged: UnchangedFiles,
+    read_all: Work,
+    unit: Unit[Shard],
+) -> Receipt:
+    """Publish a shard's table, reading only the files that have no earlier rows.
+
+    `read_all` processes the shard instead if none of its files is known, or if a worker has crashed on it.
+    """
+    bundles, receipt = unchanged.split(unit.payload), None
+    reused = unchanged.find(bundles)
+    if reused and not (attempts := Attempts(output, unit.name, session)).died_before:
+        parts: dict[int, Rows] | None = reused
+        if others := [number for number in range(len(bundles.keys)) if number not in reused]:
+            attempts.begin("shard")
+            new = _measure_span(measures, bundles.select(others))
+            spans = bundles.locate_rows(new["source"].to_pylist())
+            parts = None if spans is None else reused | {at: Rows(new, span) for at, span in spans.items()}
+        if parts:
+            count_reused(sum(len(rows.span) for rows in reused.values()))
+            table = join_rows((parts[number] for number in sorted(parts)), unit.name)
+            receipt = _publish_shard(unit, output, measures, table)
+    if receipt is None:
+        receipt, reused = read_all(unit), {}
+    unchanged.remember(bundles, reused, receipt)
+    return receipt
+
+
 def measure_shard(unit: Unit[Shard], output: Output, measures: Measures[Any], session: str) -> Receipt:
     """Measure the records of one shard and publish their table, holding one record in memory at a time."""
     attempts = Attempts(output, unit.name, session)
@@ -219,8 +259,12 @@ def measure_shard(unit: Unit[Shard], output: Output, measures: Measures[Any], se
     else:
         attempts.begin("shard")
         table = _measure_span(measures, unit.payload)
-    ranges = [[one[0], start, one[1]] for start, one in enumerate(table[_RANGE.name].to_pylist()) if one]
-    table = table.drop_columns(_RANGE.name)
+    return _publish_shard(unit, output, measures, table)
+
+
+def _publish_shard(unit: Unit[Shard], output: Output, measures: Measures[Any], table: pa.Table) -> Receipt:
+    ranges = [[one[0], start, one[1]] for start, one in enumerate(table[RANGE.name].to_pylist()) if one]
+    table = table.drop_columns(RANGE.name)
     table = drop_empty_columns(table, [SPLIT, *(field.name for field in measures.optional)])
     entry = output.publish_table(f"data/{unit.name}{SUFFIX}", table)
     counts = count_rows(_set_status(table))
@@ -253,7 +297,7 @@ def _measure_span(measures: Measures[Any], shard: Shard, start: int = 0, end: in
     """Measure a shard's records from index `start` to `end`, holding one record in memory at a time."""
     records = islice(measures.read(shard), start, end)
     rows = [row for record in track(records) for row in _reuse_or_measure(measures, record, shard)]
-    return pa.Table.from_pylist(rows, schema=measures.full_schema.append(_RANGE))
+    return pa.Table.from_pylist(rows, schema=measures.full_schema.append(RANGE))
 
 
 def _reuse_or_measure(measures: Measures[Any], record: AnyRecord, shard: Shard) -> list[Row]:
@@ -268,7 +312,7 @@ def _reuse_or_measure(measures: Measures[Any], record: AnyRecord, shard: Shard) 
         if isinstance(record, VideoRecord) and hash_record(record, shard.part) != key:
             return rows
     if key is not None and rows and all(row.get("reason") not in (*ERRORED, REASON) for row in rows):
-        rows[0][_RANGE.name] = [key, len(rows)]
+        rows[0][RANGE.name] = [key, len(rows)]
     return rows
 
 
@@ -345,7 +389,7 @@ def _make_crashed_rows(measures: Measures[Any], shard: Shard, sources: Iterator[
     detail = f"{DEATHS_OF_ONE} workers died while {doing}; a worker with more memory may succeed"
     lost = (measures.record(source, reason=WORKER_DIED, detail=detail) for source in sources)
     rows = [measures.row(record, shard) for record in lost]
-    return pa.Table.from_pylist(rows, schema=measures.full_schema.append(_RANGE))
+    return pa.Table.from_pylist(rows, schema=measures.full_schema.append(RANGE))
 
 
 def _identity(table: pa.Table) -> pa.Table:

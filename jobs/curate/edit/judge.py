@@ -33,11 +33,12 @@ from nextscale.jobs.curate.catalogue import (
     unanswered,
 )
 from nextscale.jobs.curate.edit.documents import read_again
-from nextscale.jobs.curate.edit.measured import judged_by, measured_verdict, task_of_truth
+from nextscale.jobs.curate.edit.measured import MEASURED, judged_by, measured_verdict, task_of_truth
 from nextscale.jobs.curate.edit.settings import TASKS, EditJudgeSettings
 from nextscale.jobs.curate.edit.tasks import task_by_words
 from nextscale.jobs.curate.originals import Row, ShardRows, list_unread, plan_units
 from nextscale.jobs.curate.vlm_runner import UnitResult, VlmWorker, run_vlm_units
+from nextscale.jobs.ingest.sources import EditRecord
 from nextscale.jobs.ingest.sources.shards import read_shards
 from nextscale.model.hub import PIN
 
@@ -140,6 +141,15 @@ class Judge(VlmWorker[ShardRows]):
         self, part: ShardRows, tasks: dict[str, tuple[str, str]]
     ) -> Iterator[Question[EditVerdict]]:
         measures = isinstance(self._settings.judge, SourceText)  # A model judges without the measurements.
+        if measures and all(judged_by(row["truth"]) == MEASURED for row in part.rows):
+            # These verdicts follow from the stored measures alone, so no image is read.
+            for row in part.rows:
+                key = format_id(row["sample_id"])
+                own = measured_verdict(row, EditRecord(row["source"]), tasks[key][0])
+                yield Question(
+                    key, "edit_judge", EditVerdict, values={"instruction": row["instruction"]}, own=own
+                )
+            return
         for row, record in read_again(part, self._settings.source, skip_changed=True):
             key = format_id(row["sample_id"])
             yield Question(

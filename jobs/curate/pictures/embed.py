@@ -30,7 +30,7 @@ from nextscale.jobs.common.media.images import decode
 from nextscale.jobs.common.runtime.batch_runner import ON_CPU, Runner
 from nextscale.jobs.common.runtime.decoding import LazyImage
 from nextscale.jobs.common.runtime.earlier import Earlier, earlier_rows
-from nextscale.jobs.common.runtime.unit_progress import count_reused, track
+from nextscale.jobs.common.runtime.unit_progress import track
 from nextscale.jobs.common.runtime.units import Unit, run_units
 from nextscale.jobs.curate.catalogue import (
     CATALOGUE,
@@ -45,8 +45,8 @@ from nextscale.jobs.curate.originals import (
     ShardRows,
     plan_units,
     read_originals,
-    remove_padding,
     select_rows,
+    take_earlier,
 )
 from nextscale.jobs.curate.pictures.aesthetic import LaionScorer
 from nextscale.jobs.curate.pictures.embedders import Embedder, _identify, _weights_of, open_embedder
@@ -57,6 +57,7 @@ from nextscale.jobs.curate.pictures.settings import EmbedSettings, LaionAestheti
 from nextscale.jobs.curate.pictures.thresholds import ENCODER, OWN
 from nextscale.jobs.curate.pictures.thumbnails import thumbnails_of
 from nextscale.jobs.curate.show import show
+from nextscale.jobs.curate.stages import read_record_order
 from nextscale.jobs.ingest.sources.shards import read_shards
 
 SHEET_PICTURES = 24
@@ -82,7 +83,7 @@ def run(spec: JobSpec[EmbedSettings], report: Reporter) -> Manifest:
     # Running the project's own small encoder is faster than reading a cache on S3.
     cache = (spec.cache, identity) if spec.cache and encoder != OWN else None
     units = plan_units(select_rows(kept, _ROW), read_shards(folder))
-    arguments = (output, spec.settings, trained, cache, spec, earlier_rows(spec.earlier, SUFFIX))
+    arguments = (output, spec.settings, trained, cache, spec, earlier_rows(spec.earlier, SUFFIX), folder)
     needed = _worker_bytes(spec.settings, trained) if len(units) > 1 else 0
     receipts = run_units(
         output,
@@ -117,30 +118,27 @@ class EmbedWorker:
         cache: tuple[str, str] | None = None,
         spec: JobSpec[EmbedSettings] | None = None,
         earlier: Earlier[Row] | None = None,
+        measured: str = "",
     ) -> None:
         """Set up the worker without loading any model.
 
         `cache` is the home's cache folder and the encoder's hash. Without a `spec`, the worker runs on a CPU.
+        `measured` is the output folder of the measuring stage. Without it, reused rows come first.
         """
         torch.set_num_threads(1)
         self._output, self._settings, self._trained = output, settings, trained
-        self._earlier = earlier
+        self._earlier, self._measured = earlier, measured
         self._runner = Runner.of(spec) if spec else ON_CPU
         self._cache = EmbeddingCache(*cache, self._runner) if cache else None
 
     def __call__(self, unit: Unit[ShardRows]) -> Receipt:
         """Embed the images of one unit, and publish a table of their embeddings and aesthetic scores."""
-        originals = list(
-            read_originals(unit.payload, self._settings.source, skip_changed=True, keep_padding=True)
-        )
-        found = {row["source"]: self._earlier and self._earlier.get(row["sample_id"]) for row, _ in originals}
-        count_reused(sum(map(bool, found.values())))
-        if left := [remove_padding(row, data) for row, data in originals if not found[row["source"]]]:
+        found, others = take_earlier(unit.payload, self._earlier)
+        order = read_record_order(self._measured, others.shard) if found and self._measured else None
+        if left := list(read_originals(others, self._settings.source, skip_changed=True)):
             made = zip((row for row, _ in left), *self._embed(left), strict=True)
             found |= {one[0]["source"]: self._row(*one) for one in made}
-        table = pa.Table.from_pylist(
-            [(row or {}) | {"source": name} for name, row in found.items()], schema=SCHEMA
-        )
+        table = pa.Table.from_pylist([found[name] for name in order or found if name in found], schema=SCHEMA)
         entry = self._output.publish_table(f"data/{unit.name}{SUFFIX}", table)
         counts = Counts(total=unit.size, kept=len(table), errored=unit.size - len(table))
         return Receipt(unit=unit.name, files=(entry,), counts=counts)

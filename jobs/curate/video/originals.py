@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import os
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -32,13 +32,19 @@ FRAME_SIZE = "frame_size"
 
 
 def read_again(
-    part: ShardRows, source: Source, max_bytes: int, *, skip_changed: bool = False, downloads: bool = True
+    part: ShardRows,
+    source: Source,
+    max_bytes: int,
+    *,
+    skip_changed: bool = False,
+    downloads: bool = True,
+    is_done: Callable[[Row, VideoRecord], bool] = lambda _row, _clip: False,
 ) -> Iterator[tuple[Row, VideoRecord]]:
     """Re-read a unit's clips from the source, and yield each row with its clip, in shard order.
 
     Each clip is cropped as its row specifies. A clip gets the reason `unavailable` if its downloaded video is
     no longer in the cache and cannot be downloaded again, or `downloads` is off. See `match` for
-    `skip_changed`.
+    `skip_changed`. If `is_done` says that a clip will not be decoded, its file is not read to verify it.
 
     Raises:
         UserError: the source no longer matches the catalogue, or a site refuses to answer at the moment.
@@ -53,7 +59,7 @@ def read_again(
             return False
 
     def same_if_ours(row: Row, clip: VideoRecord) -> bool:
-        return clip.url is not None or same(row, clip)
+        return clip.url is not None or (not clip.reason and is_done(row, clip)) or same(row, clip)
 
     clips = read_clips(source, part.shard, max_bytes, part.sources, fetching(max_bytes, downloads))
     for row, clip in match(part, clips, same_if_ours, "video", skip_changed=skip_changed):

@@ -146,12 +146,17 @@ class Tracker:
 
     def __call__(self, unit: Unit[ShardRows]) -> Receipt:
         """Measure the motion in a unit's clips, and publish the results as `data/<unit>.motion.parquet`."""
-        clips = read_again(unit.payload, self._settings.source, self._settings.max_bytes, skip_changed=True)
+        clips = read_again(
+            unit.payload,
+            self._settings.source,
+            self._settings.max_bytes,
+            skip_changed=True,
+            is_done=self._is_done,
+        )
         rows: list[Row] = []
         ranges = []
         for row, clip in track(clips):
-            inputs = row | {"shard": None, "source": None}
-            key = key_of(digest([inputs, clip.start, clip.end, clip.reason, clip.truth, self._takedowns]))
+            key = self._compute_key(row, clip)
             if earlier := self._earlier.get(key) if self._earlier else None:
                 count_reused()
                 rows.append(earlier[0] | {"source": clip.source})
@@ -170,6 +175,13 @@ class Tracker:
         if taken_down := [row["source"] for row in rows if row.get(REASON)]:
             metadata[REASON] = taken_down
         return Receipt(unit=unit.name, files=(entry,), counts=counts, metadata=metadata)
+
+    def _compute_key(self, row: Row, clip: VideoRecord) -> int:
+        inputs = row | {"shard": None, "source": None}
+        return key_of(digest([inputs, clip.start, clip.end, clip.reason, clip.truth, self._takedowns]))
+
+    def _is_done(self, row: Row, clip: VideoRecord) -> bool:
+        return bool(self._earlier and self._earlier.get(self._compute_key(row, clip)))
 
     def _row(self, clip: VideoRecord, candidates: list[float] | None) -> dict[str, Any]:
         if clip.reason is not None:

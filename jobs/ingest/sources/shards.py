@@ -6,8 +6,9 @@ are stored by their path relative to the listing's folder, so that a home can be
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from itertools import groupby
 from operator import itemgetter
 from pathlib import Path
@@ -44,6 +45,9 @@ _SCHEMA = pa.schema(
     ]
 )
 
+_OUTPUT = re.compile(r"(?P<home>.*)/(?:raw|curated)/(?P<family>\w+)(?:/[^/]+){1,2}/[0-9a-f]{16}")
+"""The pattern of an output folder with a listing."""
+
 _FORMAT_KEY = b"nextscale.format"
 _FORMAT = 2
 _SCHEMA_WITH_FACTS = _SCHEMA.append(pa.field("facts", pa.string())).with_metadata({_FORMAT_KEY: str(_FORMAT)})
@@ -67,6 +71,8 @@ class Shard:
     start: int = 0
     part: str = ""
     """The name of the mix's part that the shard belongs to. It is empty if the source is not a mix."""
+    offsets_uri: str | None = field(default=None, compare=False, repr=False)
+    """The cache file for the offsets in the shard's tar, if the shard was read from a listing in a home."""
 
 
 def in_parts(items: Iterable[T], size: int, key: Callable[[T], object]) -> Iterator[list[T]]:
@@ -115,8 +121,21 @@ def read_shards(folder: str) -> list[Shard]:
             row["uri"] = storage.follow(folder, row["uri"])
     shards = []
     for (name, part, records, start), group in groupby(rows, itemgetter("shard", "part", "records", "start")):
-        shards.append(Shard(name, tuple(map(_file, group)), records, start, part))
+        files = tuple(map(_file, group))
+        shards.append(Shard(name, files, records, start, part, _locate_offsets(folder, files[0])))
     return shards
+
+
+def _locate_offsets(folder: str, file: FileInfo) -> str | None:
+    """Return the cache file for a source tar's offsets, given the output folder that lists the tar."""
+    if (
+        not file.uri.lower().endswith(".tar")
+        or storage.is_absolute(file.uri)
+        or not (found := _OUTPUT.fullmatch(folder))
+    ):
+        return None
+    name = digest([found["family"], file.uri, file.bytes])[:32]
+    return storage.join(found["home"], "cache/offsets-1", f"{name}.json")
 
 
 def _file(row: dict[str, Any]) -> FileInfo:

@@ -26,7 +26,7 @@ from nextscale.jobs.common.models.errors import blame_setting
 from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.common.runtime.decoding import LazyImage
 from nextscale.jobs.common.runtime.earlier import Earlier, earlier_rows
-from nextscale.jobs.common.runtime.unit_progress import count_reused, track
+from nextscale.jobs.common.runtime.unit_progress import track
 from nextscale.jobs.common.runtime.units import Unit, run_units
 from nextscale.jobs.curate.catalogue import kept_rows, mark_changed, quantiles, read_catalogue, read_parts
 from nextscale.jobs.curate.originals import (
@@ -34,9 +34,10 @@ from nextscale.jobs.curate.originals import (
     ShardRows,
     plan_units,
     read_originals,
-    remove_padding,
     select_rows,
+    take_earlier,
 )
+from nextscale.jobs.curate.stages import read_record_order
 from nextscale.jobs.curate.t2i.main_subject.attention import SETTING, Square, SubjectFinder
 from nextscale.jobs.curate.t2i.main_subject.columns import EMBEDDING, MEASURES, PROMINENCE, SCHEMA, SUFFIX
 from nextscale.jobs.curate.t2i.settings import LocateSettings
@@ -94,26 +95,23 @@ class LocateWorker:
 
         The table is `data/<unit>.subjects.parquet`.
         """
-        originals = track(
-            read_originals(unit.payload, self._spec.settings.source, skip_changed=True, keep_padding=True)
-        )
-        rows: list[Row] = []
+        found, others = take_earlier(unit.payload, self._earlier)
+        order = read_record_order(only_input(self._spec, "t2i/scored"), others.shard) if found else None
         missing: list[Row] = []
 
         def unmeasured() -> Iterator[LazyImage]:
-            for row, data in originals:
-                earlier = self._earlier.get(row["sample_id"])
-                rows.append((earlier or {}) | {"sample_id": row["sample_id"], "source": row["source"]})
-                if not earlier:
-                    missing.append(rows[-1])
-                    load = partial(decode, remove_padding(row, data)[1], self._spec.settings.max_pixels)
-                    yield LazyImage(load, row["width"] * row["height"])
+            originals = read_originals(others, self._spec.settings.source, skip_changed=True)
+            for row, data in track(originals, len(others.rows)):
+                missing.append({"sample_id": row["sample_id"], "source": row["source"]})
+                load = partial(decode, data, self._spec.settings.max_pixels)
+                yield LazyImage(load, row["width"] * row["height"])
 
         for row, (square, embedding_D) in zip(missing, self._find_subjects(unmeasured()), strict=True):
             values = (square.left, square.top, square.side, round(square.prominence, 4))
             row.update(zip(MEASURES, values, strict=True))
             row[EMBEDDING] = embedding_D.numpy().astype("<f2").tobytes()
-        count_reused(len(rows) - len(missing))
+            found[row["source"]] = row
+        rows = [found[name] for name in order or found if name in found]
         table = pa.Table.from_pylist(rows, schema=SCHEMA)
         entry = Output(self._spec.output).publish_table(f"data/{unit.name}{SUFFIX}", table)
         counts = Counts(total=unit.size, kept=len(rows), errored=unit.size - len(rows))

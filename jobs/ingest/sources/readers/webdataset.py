@@ -20,6 +20,7 @@ import re
 import tarfile
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Sequence
+from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from functools import cache, partial
 from itertools import groupby
@@ -31,7 +32,9 @@ from nextscale.infra.files import storage
 from nextscale.infra.files.checked_tars import find_end
 from nextscale.infra.files.storage import FileInfo
 from nextscale.jobs.ingest.sources import MAX_CAPTION_BYTES, Record, json_caption
+from nextscale.jobs.ingest.sources.files import codec_of
 from nextscale.jobs.ingest.sources.layouts.caption_files import decode_caption, holds_boxes, named_after
+from nextscale.jobs.ingest.sources.layouts.member_offsets import Offsets, publish_offsets
 from nextscale.jobs.ingest.sources.layouts.sidecars import parse_sidecar
 from nextscale.jobs.ingest.sources.layouts.tar_links import MAX_HELD_BYTES, Links
 from nextscale.jobs.ingest.sources.layouts.tars import is_tar, iter_headers, open_tar
@@ -101,10 +104,14 @@ def list_shards(source: WebDatasetSource, files: Sequence[FileInfo]) -> list[Sha
 def read(
     source: WebDatasetSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
 ) -> Iterator[Record]:
-    """Yield the records of a shard's tar in order. If `wanted` is given, only those images are read."""
+    """Yield the records of a shard's tar in order. If `wanted` is given, only those images are read.
+
+    At the end of the tar, the offsets of its images are stored for later stages; see `member_offsets`.
+    """
     uri = shard.files[0].uri
     kind = _kind(source)
-    members = _members(uri, kind, max_bytes, wanted)
+    offsets: Offsets = {}
+    members = _members(uri, kind, max_bytes, wanted, offsets if kind == PICTURES else None)
     find_strays = cache(partial(_find_strays, uri, kind))
     seen: set[str] = set()
     for key, group in groupby(members, key=lambda member: member.key):
@@ -120,6 +127,7 @@ def read(
                 if wanted is None or record.source in wanted:
                     yield record
             seen.add(key)
+    publish_offsets(shard, offsets)
 
 
 def _iter_parts(group: Iterable[_Member]) -> Iterator[tuple[list[_Member], bool]]:
@@ -279,11 +287,16 @@ def _metadata(picture: _Member, group: list[_Member], caption_key: str) -> str |
 
 
 def _members(
-    uri: str, kind: frozenset[str], max_bytes: int, wanted: Iterable[str] | None
+    uri: str,
+    kind: frozenset[str],
+    max_bytes: int,
+    wanted: Iterable[str] | None,
+    offsets: Offsets | None = None,
 ) -> Iterator[_Member]:
     """Yield the members of a tar in order. If the tar is damaged, a final member describes the damage.
 
-    When videos are read, images are skipped, because they may be all the frames of a video.
+    When videos are read, images are skipped, because they may be all the frames of a video. If the tar is
+    not compressed, the positions of its images are added to `offsets`.
     """
     besides = PICTURES - kind
     names: Counter[str] = Counter()
@@ -292,12 +305,16 @@ def _members(
     offset = 0
     links = Links(uri, max(max_bytes, MAX_CAPTION_BYTES + 1))
     try:
-        with storage.open_input(uri) as stream, open_tar(stream, "r|") as tar:
+        with storage.open_input(uri) as stream, ExitStack() as stack:
+            offsets = None if codec_of(stream) else offsets
+            tar = stack.enter_context(open_tar(stream, "r|"))
             for header in iter_headers(tar):
                 offset = header.offset
                 current = _describe(uri, header, names)
                 if current is not None and current.ending not in besides:
                     place = current.place
+                    if offsets is not None and header.isreg() and current.ending not in _CAPTIONS:
+                        offsets[place[len(uri) :]] = header.offset_data, header.offset_data + header.size
                     yield _load(current, tar, header, links, max_bytes, wanted)
                 current = None
                 offset = find_end(header)
