@@ -7,8 +7,8 @@ s3-N        the same, with the source and the home on rclone's S3 server, which 
 history-N   a short training, then several changes with `continue`; the home's size before and after `clean`
 
 The photos have about 300 kB. They are enlarged crops, with grain, of the JPEG files below PHOTOS. The recipe
-has its defaults, except that it generates no samples for replay. WORK keeps the photos and the result of each
-finished piece, so an interrupted benchmark resumes. The result file has all pieces in WORK.
+has its defaults, except that it generates no samples for replay and computes no metrics. WORK keeps the
+photos and each finished piece, so an interrupted benchmark resumes. The result file has all pieces in WORK.
 
 CPU time covers the command and all of its descendants, but not the S3 server. On S3, a proxy counts all bytes
 to and from the server, including listings and headers. On a disk, the bytes are those of all read and write
@@ -166,7 +166,7 @@ class CountingProxy(socketserver.ThreadingTCPServer):
             finally:
                 self.shutdown()
 
-    def finish_request(self, request: Any, client_address: Any) -> None:
+    def finish_request(self, request: Any, client_address: Any) -> None:  # noqa: ARG002
         """Forward one connection in both directions until it is closed."""
         with socket.create_connection((_LOOPBACK, self._port)) as server:
             threading.Thread(target=self._forward, args=(request, server, "bytes_written")).start()
@@ -223,7 +223,7 @@ def measure_update(data: Path, photos: Photos, unused: Iterator[int], is_remote:
 
 def measure_history(data: Path, photos: Photos, unused: Iterator[int], updates: int) -> dict[str, Any]:
     """Measure the home after a training, after each change with its continuation, and after `clean`."""
-    settings = ("--set=sources.t2i.uri=images", f"--set=stages.finetune.steps={STEPS}")
+    settings = ("--set=sources.t2i.uri=images", f"--set=stages.finetune.steps={STEPS}", "--set=metrics=null")
     first = run_command(data, "run", "--home=home", *RECIPE, *settings) | measure_home(data)
     later = []
     for seed in range(updates):
