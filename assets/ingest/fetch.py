@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 import hashlib
-import re
+import tarfile
+from collections import defaultdict
+from collections.abc import Iterator
+from contextlib import suppress
 
-from nextscale.assets.checks import Check, Published, Row, Verdict, no_problems, read_member
+from nextscale.assets.checks import Check, Published, Row, Verdict, no_problems
 from nextscale.assets.ingest.reader_corrections import reader_version_fields
 from nextscale.assets.job_asset import JobAsset, stage
+from nextscale.infra.files import storage
 from nextscale.infra.job import Resources
 from nextscale.infra.outputs.document import Family
 from nextscale.infra.system.terminal_text import printable
@@ -21,8 +25,11 @@ from nextscale.jobs.ingest.sources.settings import (
     is_fetched,
 )
 
-HASHED = 64
-"""The approximate number of downloaded images per tar whose checksum is verified. They are evenly spaced."""
+HASHED = 4
+"""The number of downloaded images at the start of a sampled tar whose checksums are verified."""
+
+_SAMPLED_TARS = 4
+"""The maximum number of tars per drop from which images are read. They are evenly spaced."""
 
 _UNHASHED_FETCH_SETTINGS = {"fetch": {"connections", "per_host", "contact", "max_errored"}}
 """The download settings that are left out of the fingerprint, because they do not affect the output."""
@@ -84,24 +91,43 @@ def _all_usable(output: Published) -> Verdict:
 
 
 def _check_as_listed(output: Published) -> Verdict:
-    expected = {(row["tar"], row["member"]): row for row in _url_rows(output) if row["status"] == "kept"}
-    problems, hashed = [], 0
-    for path in output.manifest.paths(".tar"):
-        step = max(1, sum(tar == path for tar, _ in expected) // HASHED)
-        with output.tar(path) as tar:
-            # The catalogue describes only the last image of a record. The other names end in a number.
-            pictures = (one for one in tar if not re.fullmatch(r".*\.(json|\d+)", one.name))
-            for number, member in enumerate(pictures):
-                row = expected.pop((path, member.name), None)
-                is_hashed = number % step == 0
-                checksum = hashlib.sha256(read_member(tar, member)).hexdigest() if is_hashed else None
-                hashed += is_hashed
-                if row is None:
-                    problems.append(f"{path}: {member.name} is published but not kept")
-                elif row["bytes"] != member.size or checksum not in (None, row["sha256"]):
-                    problems.append(f"{path}: {member.name}, image {number}, differs from the download")
-    problems += [f"{path}: {name} is not published" for path, name in sorted(expected, key=str)]
+    """Compare the catalogue with the receipts and sizes of the tars. The workers have verified each image."""
+    kept = defaultdict[str, list[Row]](list)
+    for row in (row for row in _url_rows(output) if row["status"] == "kept"):
+        kept[row["tar"]].append(row)
+    sizes = {file.uri: file.bytes for file in storage.list_files(storage.join(output.folder, "data"))}
+    problems, intact, hashed = [], [], 0
+    for tar in (file for file in output.manifest.files if file.path.endswith(".tar")):
+        rows, size = kept.pop(tar.path, []), sizes.get(storage.join(output.folder, tar.path))
+        if size != tar.bytes:
+            problems.append(
+                f"{tar.path} " + ("is missing" if size is None else f"has {size} of {tar.bytes} bytes")
+            )
+        elif len(rows) != tar.rows:
+            problems.append(f"{tar.path} has {tar.rows} records, but {len(rows)} are kept")
+        elif rows:
+            intact.append(sorted(rows, key=lambda row: str(row["member"]))[:HASHED])
+    problems += [f"{path} is not published" for path in kept]
+    for rows in intact[:: len(intact) // _SAMPLED_TARS + 1]:
+        members = _iter_members(uri := storage.join(output.folder, rows[0]["tar"]))
+        for row in rows:
+            span = next((span for name, *span in members if name == row["member"]), (0, 0))
+            data = storage.read_range(uri, *span)
+            if (len(data), hashlib.sha256(data).hexdigest()) != (row["bytes"], row["sha256"]):
+                problems.append(f"{row['tar']}: {row['member']} differs from the download")
+        hashed += len(rows)
     return no_problems(problems, f"the tars match the catalogue, {hashed} checksums verified", hashed=hashed)
+
+
+def _iter_members(uri: str) -> Iterator[tuple[str, int, int]]:
+    """Yield the name, offset and size of a tar's members, up to any damage. Only the headers are read."""
+    offset, block = 0, tarfile.BLOCKSIZE
+    with suppress(tarfile.HeaderError):
+        while (
+            one := tarfile.TarInfo.frombuf(storage.read_range(uri, offset, block), "utf-8", "replace")
+        ).size >= 0:
+            yield one.name, offset + block, one.size
+            offset += block + one.size + -one.size % block
 
 
 def _within_limits(output: Published) -> Verdict:
@@ -139,7 +165,7 @@ def _url_rows(output: Published) -> list[Row]:
 ALL_USABLE = Check("all_usable", "The plug-in yields only usable records.", _all_usable, blocks=False)
 AS_LISTED = Check(
     "as_listed",
-    f"The tars contain each kept image once (all sizes and {HASHED} checksums per tar are verified).",
+    "The tars have the listed sizes and numbers of images, and a few sampled images match their checksums.",
     _check_as_listed,
 )
 WITHIN_LIMITS = Check("within_limits", "Kept images are complete and within the size limit.", _within_limits)

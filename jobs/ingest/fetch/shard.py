@@ -6,6 +6,8 @@ Tars are filled in the order of the links and split by size, so the same images 
 from __future__ import annotations
 
 import asyncio
+import hashlib
+import io
 from collections.abc import AsyncIterator, Iterable, Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -13,7 +15,9 @@ from tempfile import TemporaryDirectory
 
 import pyarrow as pa
 
+from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
+from nextscale.infra.files.checked_tars import open_checked_tar
 from nextscale.infra.files.storage import FileInfo
 from nextscale.infra.outputs.catalogue import SOURCE_CHANGED, Status, count
 from nextscale.infra.outputs.document import Family, sample_id
@@ -50,7 +54,7 @@ def fetch_shard(
     """Download a shard's images into tars, and write its ledger. A shard without URLs gets only a ledger.
 
     Raises:
-        UserError: the URL list lacks a required column.
+        UserError: the URL list lacks a required column, or a written image differs from its download.
     """
     shard = unit.payload
     limits = fetch_of(part_of(source, shard.part))
@@ -76,6 +80,10 @@ def fetch_shard(
             logs = [_publish_ledger(output, shard, urls, URL_LEDGER)]
         else:
             rows, logs = asyncio.run(_fetch(links, limits, pointer, tars, family, Path(folder))), []
+    if wrong := tars.find_mismatch(rows):
+        if place:  # The image may come from a damaged tar of an earlier round.
+            storage.remove(place)
+        raise UserError("the stored image differs from its download", wrong, "Run again to download it anew")
     receipt = _publish(output, shard, rows, [*tars.files, *logs])
     if place and not has_changed_files(source, shard):
         text = Pointer(output=storage.way(place, output.uri), receipt=receipt).model_dump_json()
@@ -206,6 +214,7 @@ class TarWriter:
         self._tar_bytes = tar_bytes
         self._pictures = self._held = 0
         self._members: dict[str, bytes] = {}
+        self._written: dict[tuple[str, str], tuple[int, str]] = {}
         self.files: list[FileEntry] = []
 
     async def add(self, link: Link, suffix: str, picture: bytes, earlier: Sequence[bytes] = ()) -> Row:
@@ -227,10 +236,20 @@ class TarWriter:
         self.files.append(await asyncio.to_thread(self._write, self._path(), self._members))
         self._members, self._held = {}, 0
 
+    def find_mismatch(self, rows: Iterable[Row]) -> str | None:
+        """Return the name of the first kept record whose image is not in the tars as its ledger row says."""
+        for row in (row for row in rows if row["status"] == "kept" and row["url"]):
+            if self._written.get((row["tar"], row["member"])) != (row["bytes"], row["sha256"]):
+                return str(row["source"])
+        return None
+
     def _write(self, path: str, members: dict[str, bytes]) -> FileEntry:
-        return self._output.publish(
-            path, pictures_tar(members), sum(name.endswith(".json") for name in members)
-        )
+        data = pictures_tar(members)
+        with open_checked_tar(io.BytesIO(data)) as tar:
+            for one in tar:
+                content = memoryview(data)[one.offset_data : one.offset_data + one.size]
+                self._written[path, one.name] = one.size, hashlib.sha256(content).hexdigest()
+        return self._output.publish(path, data, sum(name.endswith(".json") for name in members))
 
     def _path(self) -> str:
         return f"data/{self._unit}-{len(self.files):03d}.tar"

@@ -19,6 +19,7 @@ from nextscale.assets.ingest import fetch
 from nextscale.assets.ingest.fetch import AS_LISTED, ENOUGH, WITHIN_LIMITS
 from nextscale.assets.planner.plan import materialize_stale
 from nextscale.infra.config.settings import prepare_dagster_home
+from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import count_rows
 from nextscale.infra.outputs.manifest import Manifest, Output, read_table
 from nextscale.jobs.common.models.settings import Model
@@ -157,7 +158,7 @@ def published(folder: Path, ledger: list[Row], pictures: list[bytes], limits: Fe
     output = Output(str(folder))
     files = (
         output.publish_table("data/catalogue.parquet", table),
-        output.publish("data/0-000.tar", pictures_tar(members)),
+        output.publish("data/0-000.tar", pictures_tar(members), len(pictures)),
     )
     manifest = Manifest(
         asset="t2i/fetched", partition=None, fingerprint="f", files=files, counts=count_rows(table)
@@ -200,3 +201,18 @@ def test_a_wrong_drop_fails(
     assert not verdict.passed
     assert verdict.why
     assert "\n" not in verdict.why
+
+
+def test_the_check_reads_a_few_images_and_notices_a_damaged_tar(tmp_path: Path, monkeypatch) -> None:
+    image, read_range, lengths = b"x" * 10_000, storage.read_range, []
+    row = rows()[0] | {"bytes": len(image), "sha256": hashlib.sha256(image).hexdigest()}
+    output = published(tmp_path, [row | {"member": f"{n:09d}.jpg"} for n in range(100)], [image] * 100, FAIR)
+    monkeypatch.setattr(storage, "read_range", lambda *args: lengths.append(args[2]) or read_range(*args))
+    assert AS_LISTED.run(output).passed
+    data = (tar := tmp_path / "data/0-000.tar").read_bytes()
+    assert 0 < sum(lengths) < len(data) / 20
+    for damaged in (data[:-1], bytes(len(data))):
+        tar.write_bytes(damaged)
+        assert not AS_LISTED.run(output).passed
+    tar.unlink()
+    assert "data/0-000.tar is missing" in AS_LISTED.run(output).why

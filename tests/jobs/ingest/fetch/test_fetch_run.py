@@ -191,6 +191,17 @@ def test_a_later_round_asks_only_for_what_could_not_be_had(
     assert not server.requests, "nothing was left to ask for"
 
 
+def test_an_image_from_a_damaged_tar_of_an_earlier_round_is_refused_and_downloaded_anew(
+    source: CoyoSource, limits: MakeLimits, fetch: RunFetch, make_picture: Callable[[int], bytes]
+) -> None:
+    tar, image = min(Path(fetch(source, "round-0")).glob("data/*.tar")), make_picture(0)
+    tar.write_bytes((intact := tar.read_bytes()).replace(image, image[::-1]))
+    later = source.model_copy(update={"fetch": limits(round=1)})
+    with pytest.raises(UserError, match="differs from its download"):
+        fetch(later, "round-1")
+    assert Path(fetch(later, "round-1"), "data", tar.name).read_bytes() == intact
+
+
 def test_while_the_network_is_away_nothing_is_settled(
     server: Any, limits: MakeLimits, write_list: WriteList, fetch: RunFetch
 ) -> None:
