@@ -110,6 +110,11 @@ class JobAsset:
         return self.area.startswith("checkpoints/") and not self.is_import
 
     @property
+    def corrects_drops(self) -> bool:
+        """Whether the asset applies corrections to each drop separately; see `home/drop_corrections.py`."""
+        return bool(self.corrects) and self.partitioning == "drop"
+
+    @property
     def earlier_versions(self) -> tuple[str, ...]:
         """The job's earlier version numbers, from the newest down to "1"."""
         return tuple(str(number) for number in range(int(self.version) - 1, 0, -1))
@@ -131,14 +136,16 @@ class JobAsset:
         """Return an output's cache key: a hash of the asset key, version, settings and input hashes."""
         return fingerprint(self.key, self.version, self.compared_settings(recipe, partition), input_hashes)
 
-    def code_version(self, recipe: Recipe) -> str:
+    def code_version(self, recipe: Recipe, *, with_corrections: bool = False) -> str:
         """Return the asset's code version for Dagster: a hash of the job's version, seed and settings.
 
         The hash covers the settings for all levels. Unlike the fingerprint, it includes those in
-        `thresholds`.
+        `thresholds`. All drops share the version, so it covers their corrections only `with_corrections`.
         """
         keys: list[str | None] = [f"{SEPARATOR}{level}" for level in self.levels]
         settings = [as_compared(self.settings(recipe, key)) for key in keys or [None]]
+        if self.corrects_drops and not with_corrections:
+            settings = [one | {"corrections": None} for one in settings]
         return digest({"version": self.version, "seed": self.seed(recipe), "settings": settings})[:16]
 
     def folder(self, home: str, partition: str | None, name: str) -> str:

@@ -31,6 +31,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "jobs.curate.content_keys",
         "jobs.curate.corrections.follow",
         "jobs.curate.corrections.log",
+        "jobs.curate.corrections.scope",
         "jobs.curate.edit.changes",
         "jobs.curate.forgotten",
         "jobs.curate.pictures.split_copies",

@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import cached_property
 from itertools import takewhile
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, Any
 
 from nextscale.assets.compat.legacy_home import adopt_legacy_outputs
 from nextscale.assets.graph import job_assets
@@ -232,6 +232,8 @@ class Locator:
         folder = asset.folder(self.project.home, partition, name)
         inputs = {key: [place for place, _ in pairs] for key, pairs in found.items()}
         place = Place(asset, partition, folder, name, inputs, find, previous)
+        if asset.corrects_drops:
+            return self._locate_corrected(place, hashes)
         if not asset.earlier_versions or asset.key in self.project.rebuild:
             return place
         # Before Python 3.12, all threads share one lock for the cached property `manifest`. Remote folders
@@ -240,9 +242,35 @@ class Locator:
             return place
         # Return a copy that has not cached the missing manifest, because the caller may be about to build the
         # output.
-        return replace(self._find_older_output(place, hashes))
+        return replace(self._find_older_output(place, asset.compared_settings(recipe, partition), hashes))
 
-    def _find_older_output(self, today: Place, hashes: dict[str, list[str]]) -> Place:
+    def _locate_corrected(self, by_family: Place, hashes: dict[str, list[str]]) -> Place:
+        """Return the location of a corrected drop, whose fingerprint covers only the drop's own corrections.
+
+        Args:
+            by_family: the location by all of the family's corrections. Earlier releases built their outputs
+                there, and such an output stays in use.
+        """
+        asset, drop, project = by_family.asset, str(by_family.partition), self.project
+
+        def locate_with(settings: dict[str, Any], hashes: dict[str, list[str]]) -> Place:
+            name = fingerprint(asset.key, asset.version, settings, hashes)
+            place = replace(by_family, folder=asset.folder(project.home, drop, name), fingerprint=name)
+            if not asset.earlier_versions or asset.key in project.rebuild or place.find(place.folder):
+                return place
+            return replace(self._find_older_output(place, settings, hashes))
+
+        settings = asset.compared_settings(project.recipe, drop)
+        if project.find_manifest((place := locate_with(settings, hashes)).folder):
+            return place
+        own = project.drop_corrections.find_hash(asset, drop, by_family.fingerprint, by_family.upstream)
+        if own is None:  # The other inputs serve only to follow, restore and label corrected records.
+            hashes = {key: some for key, some in hashes.items() if self._assets[key].tokens}
+        return locate_with(settings | {"corrections": own}, hashes)
+
+    def _find_older_output(
+        self, today: Place, settings: dict[str, Any], hashes: dict[str, list[str]]
+    ) -> Place:
         """Return the location of a reusable output of an earlier job version, or else `today`.
 
         The newest finished output is preferred. An unfinished output is continued only if its job is costly,
@@ -252,7 +280,6 @@ class Locator:
         area = asset.folder(self.project.home, partition, "")
         if not (there := storage.list_folders(area)):
             return today
-        settings = asset.compared_settings(recipe, partition)
         names = {one: fingerprint(asset.key, one, settings, hashes) for one in asset.earlier_versions}
         older = [
             replace(today, folder=storage.join(area, name), fingerprint=name, older=version)
@@ -316,6 +343,7 @@ class Locator:
 
         Later locators that are created with `recall=True` read them instead of computing them again.
         """
+        self.project.drop_corrections.save()
         for key, chain in self._chains.items():
             if self._uses_cache(asset := self._assets[key]) and len(chain) - 1 > self._recalled.get(key, 0):
                 links = [

@@ -10,6 +10,7 @@ from typing import Any
 
 from nextscale.assets.compat.legacy_home import OldHome, find_legacy_home
 from nextscale.assets.home.corrections import hash_applied_corrections, with_corrections
+from nextscale.assets.home.drop_corrections import DropCorrections
 from nextscale.assets.home.forgotten import merge_forgotten
 from nextscale.assets.home.reviews import merge_reviews
 from nextscale.assets.namespace import UNPREFIXED, Namespace
@@ -98,6 +99,11 @@ class Project:
     def forget_manifest(self, folder: str) -> None:
         """Remove an output's manifest from the cache, so that it is read from storage again."""
         self._manifests.pop(folder, None)
+
+    @cached_property
+    def drop_corrections(self) -> DropCorrections:
+        """The hash of each drop's own corrections, which all locators of this project share."""
+        return DropCorrections(self.home, self.recipe._corrections)
 
     @cached_property
     def old_home(self) -> OldHome | None:

@@ -96,5 +96,5 @@ def _hash_inputs(project: Project, instance: dg.DagsterInstance, assets: Sequenc
     versions = {family: data_versions(instance, key(raw_asset(family))) for family in drops}
     data = {drop: versions[f].get(drop) for f, keys in drops.items() for drop in keys}
     weights = {a.key: data_version(instance, key(a.key)) for a in assets if a.job in TRAININGS}
-    code = {asset.key: asset.code_version(project.recipe) for asset in assets}
+    code = {asset.key: asset.code_version(project.recipe, with_corrections=True) for asset in assets}
     return digest({"code": code, "data": data, "weights": weights})[:16]

@@ -111,7 +111,12 @@ def _status_from_event(
         return StageStatus(asset.key, partition, "stale", counts, place.folder, why=FILES_CHANGED)
     # An output of older code may have been checked last by any version of its job, so accept them all.
     versions = (asset.version, *(asset.earlier_versions if place.older else ()))
-    checked = (replace(asset, version=one).code_version(locator.project.recipe) for one in versions)
+    # Earlier releases included a family's corrections in the code version.
+    checked = (
+        replace(asset, version=one).code_version(locator.project.recipe, with_corrections=is_included)
+        for one in versions
+        for is_included in ((False, True) if asset.corrects_drops else (False,))
+    )
     state: State = "stale"
     is_same_code = any(one == tags.get("dagster/code_version") for one in checked)
     if tags.get("dagster/data_version") == place.content and is_same_code:

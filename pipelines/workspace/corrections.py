@@ -10,6 +10,7 @@ from pydantic import ValidationError
 from nextscale.assets.curate.corrections import list_block_lists
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.corrections import mark_applied, read_corrections, with_corrections
+from nextscale.assets.home.locate import all_places
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import SOURCE_SPECS, SPECS
 from nextscale.infra.outputs.document import format_id
@@ -84,7 +85,11 @@ def apply_corrections(workspace: Workspace) -> list[str]:
     """Apply the pending corrections, and return the keys of the correcting stages. Nothing is built."""
     workspace.remember_outputs()
     mark_applied(workspace.home)
-    return [one.key for one in job_assets(workspace.project().recipe) if one.corrects]
+    project = workspace.project()
+    # Find each drop's corrections once, because `status` cannot cache them.
+    all_places(project, workspace.drops())
+    project.drop_corrections.save()
+    return [one.key for one in job_assets(project.recipe) if one.corrects]
 
 
 def _is_unmeasured(key: str, row: Row) -> bool:
