@@ -289,7 +289,7 @@ def _build(
         touched = {(result.asset, result.partition) for result in results}
         places = all_places(replace(workspace.project(), listings=project.listings), drops)
         broken = broken_links(p for p in places if (p.asset.key, p.partition) in touched)
-        lines = [*warnings.summary(), *read_correction_warnings(workspace)]
+        lines = [*warnings.summary(), *read_correction_warnings(workspace, save=True)]
         return RunResult(workspace.home, workspace.recipe, results, lines, broken)
 
 

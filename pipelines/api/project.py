@@ -245,7 +245,7 @@ class Project:
         count = correction_tables.import_corrections(workspace, family, rows)
         if apply:
             corrections.apply_corrections(workspace)
-        for line in correction_warnings.read_correction_warnings(workspace, [family]):
+        for line in correction_warnings.read_correction_warnings(workspace, [family], save=True):
             print(f"warning: {line}", file=sys.stderr)
         return count
 

@@ -5,12 +5,16 @@
 
 from __future__ import annotations
 
+import json
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
+from contextlib import suppress
 
+from nextscale import __version__
 from nextscale.assets.checks.image_sizes import is_too_small
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.corrections import read_corrections
+from nextscale.assets.home.history.recipes import recipe_id
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import (
     BASE_FAMILY,
@@ -19,7 +23,9 @@ from nextscale.infra.families import (
     TEXT_ONLY,
     Family,
 )
+from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import format_id
+from nextscale.infra.outputs.manifest import digest
 from nextscale.infra.system.terminal_text import printable
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.corrections.log import is_current_edition
@@ -27,6 +33,8 @@ from nextscale.jobs.curate.corrections.texts import finish_texts
 from nextscale.pipelines.workspace.corrections import Row
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.matched_corrections import MatchedCorrections
+
+_CACHE = "cache/corrections-1/warnings.json"
 
 _NAMES_SHOWN = 3
 
@@ -42,13 +50,38 @@ _Problem = tuple[str, Collection[str], str]
 """A description of some records, their names, and advice."""
 
 
-def read_correction_warnings(workspace: Workspace, families: Collection[str] = FAMILIES) -> list[str]:
-    """Return the warnings about a home's corrections. Opening the home has reported a damaged file."""
+def read_correction_warnings(
+    workspace: Workspace, families: Collection[str] = FAMILIES, *, save: bool = False
+) -> list[str]:
+    """Return the warnings about a home's corrections. Opening the home has reported a damaged file.
+
+    Finding the warnings reads the catalogues of all drops. With `save`, they are cached in the home until the
+    recipe, the corrections or a curated output changes.
+    """
     try:
         wanted = read_corrections(workspace.home).wanted
     except UserError:
         return []
-    return list_warnings(MatchedCorrections.of(workspace), families) if wanted else []
+    if not wanted:
+        return []
+    matched, uri = MatchedCorrections.of(workspace), storage.join(workspace.home, _CACHE)
+    key = _hash_inputs(matched, wanted.keys() & families)
+    with suppress(ValueError, TypeError, KeyError):  # The cache is missing, damaged or out of date.
+        return [printable(line) for line in json.loads(storage.find_bytes(uri) or b"")[key]]
+    lines = list_warnings(matched, families)
+    if save:
+        with suppress(UserError):  # A full disk must not hide the warnings.
+            storage.publish_bytes(uri, json.dumps({key: lines}).encode())
+    return lines
+
+
+def _hash_inputs(matched: MatchedCorrections, families: Collection[str]) -> str:
+    """Return a hash of everything that the warnings about some families depend on."""
+    recipe, log = matched.project.recipe, matched.log.model_dump_json()
+    outputs = [
+        (one.fingerprint, one.content) for one in matched.places if one.asset.area.startswith("curated/")
+    ]
+    return digest([__version__, recipe_id(recipe), sorted(recipe.forgotten), log, outputs, sorted(families)])
 
 
 def list_warnings(matched: MatchedCorrections, families: Collection[str] = FAMILIES) -> list[str]:

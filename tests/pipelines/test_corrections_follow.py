@@ -13,14 +13,16 @@ from tests.pipelines.pages.test_pages import visit
 from tests.pipelines.test_corrections import read_texts
 
 import nextscale
-from nextscale.assets.home.corrections import read_corrections
+from nextscale.assets.home.corrections import add_actions, read_corrections
 from nextscale.assets.home.forgotten import Forgotten, add_forgotten
 from nextscale.infra.errors import UserError
-from nextscale.jobs.curate.corrections.log import Correction
+from nextscale.jobs.curate.corrections.log import Correction, Target
 from nextscale.jobs.curate.corrections.texts import finish_texts
 from nextscale.jobs.sample_data.scenes.sample import make_sample
 from nextscale.pipelines.cli.forget import forget
 from nextscale.pipelines.cli.main import app
+from nextscale.pipelines.workspace import correction_warnings
+from nextscale.pipelines.workspace.home import resume
 
 LOOSE = {"min_side": 48, "min_entropy": 0, "min_sharpness": 0, "max_border": 1, "max_frame": 1}
 
@@ -151,6 +153,17 @@ def test_lost_records_are_named_everywhere_and_get_their_corrections_back(projec
     write_image(images / "0.jpg", 0, "the kite is back")
     assert not run(project)
     assert "0.jpg" not in read_texts(project, "t2i/captioned")
+
+
+def test_warnings_are_cached_until_the_corrections_change(project, monkeypatch):
+    project.correct([{"record": "small.png", "action": "keep"}], apply=False)
+    with monkeypatch.context() as patch:
+        patch.delattr(correction_warnings, "list_warnings")
+        assert "too_small" in correction_warnings.read_correction_warnings(resume(project.home))[0]
+    project.undo()
+    add_actions(project.home, "t2i", [("reject", {"0" * 16: Target(name="gone.jpg")})])
+    (line,) = correction_warnings.read_correction_warnings(resume(project.home))
+    assert "gone.jpg" in line
 
 
 def test_correct_warns_at_once(project, capsys):
