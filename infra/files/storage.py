@@ -58,7 +58,7 @@ _LEFTOVERS = frozenset({
 _UP = "../"
 
 _BLOCK_BYTES = 8 << 20
-"""The number of bytes fetched from an object store after each seek.
+"""The maximum number of bytes that a stream reads ahead from an object store.
 
 The default of s3fs, 50 MB, is too much for reading one Parquet column or one clip of a video.
 """

@@ -62,8 +62,8 @@ def clean(
     The command keeps every output that the current recipe uses. It also keeps every model that you do not
     name, with its tokenizer, its evaluations, the models that it started from, and the data that `trace`
     needs. A model that `nextscale label --pin` has pinned is never removed, and neither are its checkpoints.
-    Of the caches, only the latents that a GPU has computed are removed. Images that outputs share stay
-    as long as any kept output uses them.
+    Images that outputs share stay as long as any kept output uses them. The latents that a GPU has cached are
+    removed, and so are the Dagster runs of removed outputs.
 
     A removed model no longer appears in any record's lineage, even if you have exported it. If the command is
     interrupted, run it again.
@@ -108,8 +108,24 @@ def clean(
         if stale:
             _pin_best(workspace.home, plan.models, plan.folders)
         plan.apply()
+        _trim_history(workspace)
     if not plan.is_empty:
         print(f"removed {_size(plan.freed)}")
+
+
+def _trim_history(workspace: Workspace) -> None:
+    from sqlalchemy.exc import OperationalError
+
+    from nextscale.pipelines.workspace.dagster_history import trim_history
+
+    try:
+        with workspace.open_instance() as instance:
+            freed = trim_history(workspace.project(), instance)
+    except (OSError, OperationalError, UserError):
+        print("Dagster's history could not be written, so a later `nextscale clean` will trim it")
+    else:
+        if freed >= 1e6:
+            print(f"trimmed Dagster's history by {_size(freed)}")
 
 
 def _choose_models(workspace: Workspace, names: Sequence[str]) -> list[StoredModel]:

@@ -3,11 +3,15 @@
 from __future__ import annotations
 
 from collections.abc import Collection, Sequence
+from contextlib import suppress
 from dataclasses import dataclass
 
 from nextscale.assets.home.images.moving import compact_images, prune_images
 from nextscale.assets.home.images.references import MIN_USED
 from nextscale.infra.errors import UserError
+from nextscale.infra.families import SOURCE_SPECS
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import MANIFEST, read_manifest
 from nextscale.pipelines.workspace import disk_usage, image_usage
 from nextscale.pipelines.workspace.disk_usage import Usage
 from nextscale.pipelines.workspace.experiments import find_winners
@@ -55,6 +59,22 @@ class CleaningPlan:
             prune_images(self.home, *self.pruning)
         if not self.unfinished:
             compact_images(self.home, self.min_used)
+            _trim_file_versions(self.home)
+
+
+def _trim_file_versions(home: str) -> None:
+    """Delete the cached file stamps whose tables of measures are gone; see `curate/unchanged.py`."""
+    kept = set[str]()
+    for source in SOURCE_SPECS.values():
+        for file in storage.list_files(storage.join(home, "curated", source.measuring_stage)):
+            if file.uri.endswith(f"/{MANIFEST}"):
+                with suppress(UserError):
+                    kept |= {
+                        f"{one.sha256[:32]}.json" for one in read_manifest(file.uri.rpartition("/")[0]).files
+                    }
+    for file in storage.list_files(storage.join(home, "cache/versions-1")):
+        if file.uri.rpartition("/")[2] not in kept:
+            storage.remove(file.uri)
 
 
 def plan_cleaning(

@@ -22,6 +22,7 @@ from nextscale.assets.home.images.references import (
     read_layout,
 )
 from nextscale.infra.config.settings import dagster_home
+from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.manifest import find_manifest
 from nextscale.infra.system.alive import in_turn
@@ -78,6 +79,7 @@ def compact_images(home: str, min_used: float) -> None:
     storage.clear_unfinished(storage.join(home, IMAGES))
     if not (files := list_image_files(home)):
         return
+    _require_reachable(storage.join(home, "curated"))
     references = References(home)
     _delete([one for one in files if with_suffix(one, ".tar") not in references.users])
 
@@ -130,6 +132,17 @@ def update_index(index: TarIndex, members: Sequence[Member]) -> None:
     if members != index.members:
         storage.remove(storage.join(locate_output(index.uri), SUMMARY))
         replace(index, members=members).publish()
+
+
+def _require_reachable(folder: str) -> None:
+    """Refuse a folder with a broken link, behind which an unmounted disk may have outputs that use images."""
+    if storage.is_remote(folder):
+        return
+    for path in (folder, *storage.list_everything(folder)[1]):
+        if os.path.islink(path) and not os.path.exists(path):
+            raise UserError(
+                "the link is broken, so the images in use are unknown", path, "Mount its target, or delete it"
+            )
 
 
 def _index_all(folders: Iterable[str]) -> list[str]:

@@ -226,3 +226,25 @@ def test_a_worker_notices_a_tar_that_was_stored_short(tmp_path, monkeypatch):
     monkeypatch.setattr(storage, "publish_parts", lambda uri, parts: write(uri, [parts[0][:-1]]))
     with pytest.raises(UserError, match="differs from what was written"):
         publish(tmp_path, 1, FIRST)
+
+
+def test_cleaning_removes_leftovers_but_no_file_of_the_user(tmp_path):
+    publish_versions(tmp_path)
+    (folder := tmp_path / "shared-images/t2i-0000").joinpath("mine.tar").write_bytes(b"mine")
+    before = sorted(folder.iterdir())
+    for name in (".publishing-0", f"{0:032}.tar", f"{1:032}.index"):
+        (folder / name).write_bytes(b"half")
+    compact_images(str(tmp_path), 1)
+    assert sorted(folder.iterdir()) == before
+
+
+@pytest.mark.parametrize("path", ["curated", "curated/t2i", locate("", 3)[1:]])
+def test_outputs_on_another_disk_keep_their_images_even_if_it_is_not_mounted(tmp_path, path):
+    *_, third = publish_versions(home := tmp_path / "home")
+    (home / path).symlink_to((home / path).rename(tmp_path / "disk"))
+    clean(home)
+    (tmp_path / "disk").rename(tmp_path / "unmounted")
+    with pytest.raises(UserError, match="the link is broken"):
+        compact_images(str(home), 1)
+    (tmp_path / "unmounted").rename(tmp_path / "disk")
+    assert read(third) == make_documents(THIRD)
