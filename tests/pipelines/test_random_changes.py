@@ -38,7 +38,7 @@ SETTINGS = {f"stages.finetune.{key}": value for key, value in STAGE.items()} | {
     "sources.t2i.shard_records": 5,
     "curation.t2i.captions.template": "sks, {caption}",
     "sources.edit": {"kind": "pairs", "uri": "edits", "instruction": "Make it a negative."},
-    "sources.web": {"kind": "folder", "uri": "pages"},
+    "sources.web": {"kind": "pages", "uri": "pages"},
     "stages.finetune.mixture": {"t2i": 1},
     "curation.edit": {
         "target": {"style": 1, "other": 1, "recolour": 1},
