@@ -11,6 +11,7 @@ from pathlib import Path
 
 from nextscale.assets.home.history.stored import AREAS
 from nextscale.assets.home.images.moving import release_outputs
+from nextscale.assets.home.running_jobs import find_running_jobs
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.files.permissions import explain_denied_writes
@@ -168,6 +169,7 @@ def require_idle(workspace: Workspace) -> None:
         ]
         runs = instance.get_runs(dg.RunsFilter(statuses=states), limit=len(killed) + 1)
         running += [run.job_name for run in runs if run.run_id not in killed]
+    running += [job.asset for job in find_running_jobs(workspace.home)]  # of any Dagster instance
     if running:
         raise UserError(f"{running[0]} is running", workspace.home, "Wait until it has ended, or stop it")
 

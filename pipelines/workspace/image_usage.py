@@ -73,8 +73,11 @@ def measure_images(
 def find_unfinished_user(workspace: Workspace) -> str | None:
     """Return the name of a begun but unfinished output whose job may be using shared images, or else None.
 
-    That job may be running on another machine, where this process cannot see it.
+    That job may be running on another machine, where this process cannot see it. Every job of a home on a
+    disk is visible, unless it was submitted to a cluster, where it outlives the command.
     """
+    if not storage.is_remote(workspace.home) and workspace.recipe.launcher != "ray_jobs":
+        return None
     project = workspace.project()
     for run in runs_of(workspace.recipe, workspace.home):
         documents = {one.key for one in job_assets(run.recipe) if writes_documents(one)}

@@ -122,7 +122,9 @@ def test_the_next_run_restores_a_missing_and_a_damaged_tar(home):
     assert storage.list_files(str(home / "tokens")) == tokens
 
 
-def test_clean_leaves_the_images_of_an_unfinished_job_in_place(home):
+def test_clean_leaves_the_images_of_an_unfinished_job_on_a_cluster_in_place(home):
+    recipe = home / "recipes/current.yaml"
+    recipe.write_text(recipe.read_text().replace("launcher: in_process", "launcher: ray_jobs"))
     images, tars = read_images(current := find_current(home)), sorted(home.rglob("*.tar"))
     (current / "manifest.parquet").rename(home.parent / "manifest")
     assert "curated data and tokens stay" in succeed(home, "clean", "--yes", "--compact")

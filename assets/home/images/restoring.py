@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 
 from nextscale.assets.home.earlier_outputs import list_nearby_partitions, list_other_outputs
@@ -24,7 +25,9 @@ def find_unreadable_tars(place: Place) -> dict[str, str]:
 
     For an intact output, this reads one small file and lists a few folders.
     """
-    if not (place.manifest and writes_documents(place.asset)) or _is_known_intact(place.folder):
+    if not (place.manifest and writes_documents(place.asset)) or _is_known_intact(
+        place.folder, must_be_complete=True
+    ):
         return {}
     entries = {
         storage.join(place.folder, one.path): one for one in place.manifest.files if one.path.endswith(".tar")
@@ -45,10 +48,7 @@ def find_unreadable_tars(place: Place) -> dict[str, str]:
     damaged = find_damaged(sizes := {uri: size for some in needs.values() for uri, size in some.items()})
     faults |= {uri: max(lost) for uri, some in needs.items() if (lost := damaged.intersection(some))}
     if sizes and not faults:
-        home = find_home(summary := storage.join(place.folder, SUMMARY))
-        paths = {uri.removeprefix(f"{home}/"): size for uri, size in sorted(sizes.items())}
-        with suppress(UserError):  # The home may be read-only.
-            storage.publish_bytes(summary, json.dumps(paths).encode())
+        _write_summary(place.folder, sizes, is_complete=True)
     return {entries[uri].path: fault for uri, fault in faults.items()}
 
 
@@ -57,31 +57,39 @@ def mend_earlier_outputs(place: Place, home: str) -> None:
     if not writes_documents(place.asset):
         return
     areas = (place.asset.folder(home, one, "") for one in list_nearby_partitions(place, 1))
-    folders = [one for area in areas for one in list_other_outputs(area, place) if not _is_known_intact(one)]
-    tars = [tar for one in folders if find_home(f"{one}/data/") == home for tar in list_indexed_tars(one)]
-    sizes = {uri: size for one in read_indexes(tars, skip_damaged=True) for uri, size in one.tars.items()}
-    if not (damaged := find_damaged(sizes)):
-        return
-    with lock_images(home):
-        images = KnownImages(read_indexes(list_indexed_tars(place.folder), skip_damaged=True))
-        for index in read_indexes(tars, skip_damaged=True):
-            update_index(
-                index,
-                [
-                    images.find(one.sha256, one.name) or one if one.tar in damaged else one
-                    for one in index.members
-                ],
-            )
+    for folder in (one for area in areas for one in list_other_outputs(area, place)):
+        if find_home(f"{folder}/data/") != home or _is_known_intact(folder, must_be_complete=False):
+            continue
+        tars = list_indexed_tars(folder)
+        sizes = {uri: size for one in read_indexes(tars, skip_damaged=True) for uri, size in one.tars.items()}
+        if damaged := find_damaged(sizes):
+            with lock_images(home):
+                _replace_lost(tars, damaged, place.folder)
+        elif sizes:
+            _write_summary(folder, sizes, is_complete=False)
 
 
-def _is_known_intact(folder: str) -> bool:
+def _replace_lost(tars: Sequence[str], damaged: Collection[str], restored: str) -> None:
+    images = KnownImages(read_indexes(list_indexed_tars(restored), skip_damaged=True))
+    for index in read_indexes(tars, skip_damaged=True):
+        copies = (images.find(one.sha256, one.name) if one.tar in damaged else None for one in index.members)
+        update_index(index, [copy or one for copy, one in zip(copies, index.members, strict=True)])
+
+
+def _write_summary(folder: str, sizes: Mapping[str, int], is_complete: bool) -> None:
+    """Cache the files that an output needs, and whether it is known to have lost nothing to pruning."""
+    home = find_home(uri := storage.join(folder, SUMMARY))
+    files = {one.removeprefix(f"{home}/"): size for one, size in sorted(sizes.items())}
+    with suppress(UserError):  # The home may be read-only.
+        storage.publish_bytes(uri, json.dumps({"files": files, "is_complete": is_complete}).encode())
+
+
+def _is_known_intact(folder: str, must_be_complete: bool) -> bool:
     """Return whether an output has a summary, and all files in that summary are intact."""
     home = find_home(uri := storage.join(folder, SUMMARY))
     try:
-        sizes = {
-            storage.join(home, path): size
-            for path, size in json.loads(storage.find_bytes(uri) or b"").items()
-        }
-    except (ValueError, AttributeError):
+        summary = json.loads(storage.find_bytes(uri) or b"")
+        sizes = {storage.join(home, path): size for path, size in summary["files"].items()}
+        return (summary["is_complete"] or not must_be_complete) and not find_damaged(sizes)
+    except (ValueError, TypeError, LookupError, AttributeError):
         return False
-    return not find_damaged(sizes)

@@ -42,6 +42,11 @@ def iter_unit(folder: str, tar_path: str) -> Iterator[tuple[Document, dict[str, 
     return ((document, dict(media)) for document, media in CuratedTar(folder, tar_path))
 
 
+def iter_documents(folder: str, tar_path: str) -> Iterator[Document]:
+    """Yield each document of a tar, without reading its media files."""
+    return CuratedTar(folder, tar_path).iter_documents()
+
+
 def first_picture(document: Document, media: Media) -> Image.Image:
     """Decode the first image of a curated document.
 
