@@ -117,7 +117,9 @@ def forked_workers() -> Iterator[tuple[str, Callable[[], None]]]:
         )
         launcher.chmod(0o700)
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-        with subprocess.Popen([sys.executable, __file__, address], **pipes) as process:
+        # The server imports a module beside its script, and a `conftest.py` may have set this variable.
+        env = {name: value for name, value in os.environ.items() if name != "PYTHONSAFEPATH"}
+        with subprocess.Popen([sys.executable, __file__, address], env=env, **pipes) as process:
 
             @cache
             def wait() -> None:
