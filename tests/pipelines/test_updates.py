@@ -16,6 +16,7 @@ from tests.unified_inputs import FOLDERS, STAGES, as_options, name_sources, writ
 import nextscale
 from nextscale.assets.execution.sources import report_drops
 from nextscale.infra.outputs.manifest import read_manifest
+from nextscale.jobs.common.formats.curated_tars import captioned_units, iter_unit
 from nextscale.pipelines.workspace.home import resume
 
 pytestmark = pytest.mark.usefixtures("ray_session")
@@ -133,3 +134,21 @@ def test_automation_never_fits_and_labels_its_runs(home):
         config = {"ops": {"make": {"config": {"selection": "t2i/scored"}}}}
         job.execute_in_process(config, instance=instance, tags=label)
         assert len(instance.get_runs(dg.RunsFilter(tags=label))) == 2
+
+
+def test_every_family_shares_its_images_and_has_the_documents_of_a_new_home(updated, home, tmp_path):
+    stages = "t2i/captioned,edit/mixed,subject/confirmed,video/interleaved,understanding/dialogues"
+    for file in home.parent.glob("**/+new.*"):
+        file.rename(file.with_stem("zzz"))
+    for rows in home.parent.glob("*/rows.jsonl"):
+        rows.write_text("\n".join(rows.read_text().splitlines()[:-1]))
+    succeed(home, "run", "--select", stages, "--set", "share_images=always")
+    assert not any(home.glob("shared-images/[tev]*/*.tar")), "no image is new"
+    succeed(home, "clean", "--yes", "--compact")
+    options = [one.replace(str(updated.home.parent), str(home.parent)) for one in updated.options]
+    succeed(tmp_path / "new", "run", *options, "--select", stages)
+    for key in stages.split(","):
+        (shared,), (whole,) = (nextscale.Project(home=one).folders(key) for one in (home, tmp_path / "new"))
+        assert (tars := captioned_units(shared)) == captioned_units(whole)
+        assert all(list(iter_unit(shared, tar)) == list(iter_unit(whole, tar)) for tar in tars), key
+        assert any(not file.sha256 for file in read_manifest(shared).files), key

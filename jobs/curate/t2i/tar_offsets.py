@@ -1,8 +1,8 @@
 """Locate each image of `t2i/captioned` in its tar, so that readers need not scan the tars.
 
-The tars' indexes have the locations. An output without indexes has whole tars, and its catalogue has the
-`offset` of each image in them. For a catalogue from release 0.1.1, the offsets are computed from the sizes of
-the tar members. Tars are scanned only if neither gives the offsets.
+If the tars are whole, the catalogue has everything that a document contains, and the `offset` of its image.
+For a catalogue from release 0.1.1, the offsets are computed from the sizes of the tar members. In all other
+cases, `CuratedTar` gives the locations.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.document import Document, ImageSegment, TextSegment, format_id
 from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.infra.outputs.splits import SPLIT, split_metadata
-from nextscale.jobs.common.formats.tar_index import INDEX, measure_member
+from nextscale.jobs.common.formats.tar_index import DAMAGED, INDEX, measure_member, with_suffix
 from nextscale.jobs.common.formats.tar_reader import CuratedTar
 from nextscale.jobs.common.formats.token_readers import damage_named
 from nextscale.jobs.curate.documents import picture_segment
@@ -125,7 +125,8 @@ def _read_kept_rows(folder: str, documents: bool) -> pa.Table | None:
     if CATALOGUE not in read_manifest(folder).paths(".parquet"):
         return None
     stored = {file.uri for file in storage.list_files(storage.join(folder, "data"))}
-    if any(uri.endswith(INDEX) for uri in stored):
+    is_shared = any(uri.endswith(INDEX) and with_suffix(uri, ".tar") not in stored for uri in stored)
+    if is_shared or any(uri.endswith(DAMAGED) for uri in stored):
         return None
     uri = storage.join(folder, CATALOGUE)
     with storage.open_input(uri) as stream, damage_named("the catalogue", uri):

@@ -26,6 +26,7 @@ from nextscale.assets.checks import (
 )
 from nextscale.assets.curate.edit import FORM, JUDGED, NO_BAD, SUBSETS, TASK_SHARES
 from nextscale.infra.outputs.manifest import read_manifest, read_table, table_bytes
+from nextscale.jobs.common.formats.tar_index import index_files, unpack_files
 from nextscale.jobs.curate.edit.rules import RULES
 from nextscale.jobs.curate.edit.settings import (
     EditFilters,
@@ -186,6 +187,7 @@ def test_a_document_of_another_form_is_found(
     shutil.copytree(drawn[1]["audited"], tmp_path / "audited")
     path = next((tmp_path / "audited" / "data").glob("*.tar"))
     path.write_bytes(swap_members(path.read_bytes(), change))
+    index_files(str(path), unpack_files(path.read_bytes())).publish()
     assert not FORM.run(published(drawn[1], "audited", str(tmp_path / "audited"))).passed
 
 
