@@ -11,7 +11,7 @@ from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import FileEntry, Output, Receipt, digest, find_manifest
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.formats.known_images import KnownImages, add_index, read_indexes
-from nextscale.jobs.common.formats.tar_index import INDEX, with_suffix
+from nextscale.jobs.common.formats.tar_index import INDEX, find_damaged, with_suffix
 from nextscale.jobs.common.formats.tar_writer import SMALL_TAR_BYTES, SharingOutput
 from nextscale.jobs.common.runtime.units import Unit, run_units
 
@@ -32,11 +32,20 @@ def open_output(spec: JobSpec[Any], report: Reporter) -> Output:
         if file.path.endswith(".tar") and (file.content or file.bytes >= min_tar)
     }
     _index_earlier_tars(spec, report, {uri: file for uri, file in tars.items() if not file.content})
-    images = KnownImages(read_indexes(list(tars), skip_damaged=True))
+    images = KnownImages(read_indexes([*_list_tars_to_restore(spec.output), *tars], skip_damaged=True))
     if images.size < min_total:
         identities, images = images.identities, KnownImages()
         images.identities = identities
     return SharingOutput(spec.output, images, min_tar)
+
+
+def _list_tars_to_restore(folder: str) -> list[str]:
+    """Return the tars of a reopened output that have lost images. Their other images are reused."""
+    files = storage.list_files(storage.join(folder, "data"))
+    tars = [with_suffix(one.uri, ".tar") for one in files if one.uri.endswith(INDEX)]
+    needs = {one.uri: one.tars for one in read_indexes(tars, skip_damaged=True)}
+    damaged = find_damaged({uri: size for some in needs.values() for uri, size in some.items()})
+    return [uri for uri, some in needs.items() if not damaged.isdisjoint(some)]
 
 
 def _index_earlier_tars(spec: JobSpec[Any], report: Reporter, tars: Mapping[str, FileEntry]) -> None:

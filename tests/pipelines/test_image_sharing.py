@@ -133,3 +133,12 @@ def test_clean_leaves_the_images_of_an_unfinished_job_on_a_cluster_in_place(home
     assert "reclaimable" in succeed(home, "clean", "--yes", "--compact")
     assert not any(make_photo(3) in tar.read_bytes() for tar in home.rglob("*.tar"))
     assert read_images(current) == images
+
+
+def test_restoring_the_only_output_stores_only_the_lost_images(home):
+    succeed(home, "clean", "--yes")
+    images, before = read_images(current := find_current(home)), measure(home)
+    min(home.rglob("*.tar"), key=lambda tar: tar.stat().st_size).unlink()
+    succeed(home, "run", *CAPTIONED)
+    assert read_images(current) == images
+    assert measure(home) < 1.05 * before
