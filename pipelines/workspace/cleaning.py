@@ -86,7 +86,9 @@ def plan_cleaning(
     prune: bool,
     compact: bool,
 ) -> CleaningPlan:
-    """Plan the removal of the `named` models and of everything unneeded. The flags are those of the command.
+    """Plan the removal of the `named` models and of everything unneeded.
+
+    The flags are the options of `nextscale clean`; `prune` is `--prune-images`.
 
     Raises:
         UserError: a named model is needed, or the images in use are unknown.
