@@ -6,7 +6,7 @@ A family that makes its documents this way subclasses `Asker`, and its job calls
 from __future__ import annotations
 
 from abc import abstractmethod
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Any, ClassVar
 
 import pyarrow as pa
@@ -16,8 +16,9 @@ from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.outputs.document import Document, Family, format_id, sample_id
 from nextscale.infra.outputs.manifest import FileEntry, Output
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.common.formats.curated_tars import Media, iter_unit
-from nextscale.jobs.common.formats.tar_writer import publish_documents
+from nextscale.jobs.common.formats.curated_tars import Media
+from nextscale.jobs.common.formats.tar_reader import CuratedTar, StoredImages
+from nextscale.jobs.common.formats.tar_writer import get_known_images, publish_documents
 from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.common.vlm.question import Question
 from nextscale.jobs.common.vlm.settings import VlmSettings
@@ -54,6 +55,11 @@ class Asker(VlmWorker[str]):
     It has the columns of every catalogue, `unit`, `parent` (the curated image's id), and any columns that are
     specific to the family.
     """
+    inspects_images: ClassVar[bool] = True
+    """Whether `plan` or `document` looks at an image's bytes, instead of only passing them on.
+
+    If not, both get empty bytes for a shared image, which is read only if the VLM has no cached answer.
+    """
     _redact: Redaction | None = None
 
     def __init__(
@@ -87,10 +93,8 @@ class Asker(VlmWorker[str]):
 
     def process_unit(self, unit: Unit[str], transcript: Transcript) -> UnitResult:
         """Query the VLM about the images of one tar, and publish the documents and their catalogue rows."""
-        pictures = []
-        for parent, media in iter_unit(self._captioned, unit.payload):
-            plan = self.plan(parent, next(iter(media.values())))
-            pictures.append((parent, media if plan else {}, plan))
+        known = get_known_images(self._output)
+        pictures = [self._plan_image(*pair) for pair in CuratedTar(self._captioned, unit.payload)]
         questions = (plan.question for *_, plan in pictures if plan and plan.question)
         replies = {reply.key: reply for reply in transcript.ask(self._vlm, self._model, questions)}
         documents: list[tuple[Document, Media]] = []
@@ -109,8 +113,9 @@ class Asker(VlmWorker[str]):
             else:
                 row |= plan.row | self.texts(parent, reply.answer if reply else None)
                 if row["status"] == "kept":
-                    documents.append(self.document(parent, media, row))
-                    row["sample_id"] = documents[-1][0].sample_id
+                    document, files = self.document(parent, media, row)
+                    documents.append((document, known.find_media(document) or files))
+                    row["sample_id"] = document.sample_id
             rows.append(row)
         table = pa.Table.from_pylist(rows, schema=self.schema)
         entries = (
@@ -120,6 +125,14 @@ class Asker(VlmWorker[str]):
             self._output.publish_table(f"data/{unit.name}.rows.parquet", table),
         )
         return UnitResult(table, entries)
+
+    def _plan_image(self, parent: Document, media: Media) -> tuple[Document, Media, Plan | None]:
+        shared = None if self.inspects_images else get_known_images(self._output).find_media(parent)
+        files = dict.fromkeys(shared, b"") if shared else dict(media)
+        plan = self.plan(parent, next(iter(files.values())))
+        if shared and plan and plan.question:
+            plan = Plan(replace(plan.question, images=StoredImages(shared.members.values())), plan.row)
+        return parent, files if plan else {}, plan
 
 
 def ask_about_pictures(

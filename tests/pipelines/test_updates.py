@@ -75,17 +75,19 @@ def test_the_run_reuses_every_unchanged_record_and_says_so(updated):
         reused[asset] += int(count)
     expected = dict.fromkeys(("t2i/scored", "t2i/located", "understanding/read", "tokens/t2i"), 13)
     expected |= dict.fromkeys(("edit/scored", "tokens/edit", "subject/scored", "subject/embedded"), 8)
-    expected |= dict.fromkeys(("video/scored", "video/tracked", "tokens/video"), 3)
+    expected |= dict.fromkeys(("video/scored", "video/tracked", "video/interleaved", "tokens/video"), 3)
     expected |= {"text/scored": 12, "understanding/checked": 8}
     assert {asset: reused[asset] for asset in expected} == expected
     assert "reused the earlier" not in updated.first
 
 
 def test_reused_results_have_the_bytes_of_a_new_home(updated, tmp_path):
-    stages = "t2i/captioned,edit/scored,video/tracked,text/scored,understanding/checked,understanding/read"
+    stages = (
+        "t2i/captioned,edit/scored,video/interleaved,text/scored,understanding/checked,understanding/read"
+    )
     succeed(tmp_path / "new", "run", *updated.options, "--select", stages)
     projects = [nextscale.Project(home=home) for home in (updated.home, tmp_path / "new")]
-    for key in (*stages.split(","), "t2i/scored", "video/scored"):
+    for key in (*stages.split(","), "t2i/scored", "video/scored", "video/tracked"):
         reused, computed = (read_manifest(*project.folders(key)).files for project in projects)
         assert reused == computed, key
 
@@ -138,6 +140,7 @@ def test_automation_never_fits_and_labels_its_runs(home):
 
 def test_every_family_shares_its_images_and_has_the_documents_of_a_new_home(updated, home, tmp_path):
     stages = "t2i/captioned,edit/mixed,subject/confirmed,video/interleaved,understanding/dialogues"
+    stages += ",understanding/written"
     for file in home.parent.glob("**/+new.*"):
         file.rename(file.with_stem("zzz"))
     for rows in home.parent.glob("*/rows.jsonl"):

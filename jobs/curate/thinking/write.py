@@ -45,6 +45,7 @@ class Writer(Asker):
     """A worker that asks a VLM to write an instruction and the reasoning for each chosen image."""
 
     family = FAMILY
+    inspects_images = False
     schema = pa.schema(
         [
             *BASE_FIELDS,

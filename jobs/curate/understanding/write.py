@@ -50,6 +50,7 @@ class Writer(Asker):
     """A worker that assigns each image an understanding task, and writes its question and answer."""
 
     family = FAMILY
+    inspects_images = False
     schema = pa.schema(
         [
             *BASE_FIELDS,

@@ -15,10 +15,15 @@ import pyarrow as pa
 from nextscale.infra.config.inference import Inference
 from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.outputs.catalogue import count_rows
+from nextscale.infra.outputs.document import Document, ImageSegment
 from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.outputs.splits import SPLIT
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.common.formats.known_images import KnownImages
+from nextscale.jobs.common.formats.tar_reader import Media
 from nextscale.jobs.common.formats.tar_writer import publish_documents
+from nextscale.jobs.common.runtime.earlier import Earlier
+from nextscale.jobs.common.runtime.unit_progress import count_reused
 from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.common.vlm.open import SourceVlm
 from nextscale.jobs.common.vlm.question import Reply
@@ -36,6 +41,7 @@ from nextscale.jobs.curate.catalogue import (
     unanswered,
     with_stage,
 )
+from nextscale.jobs.curate.earlier_documents import index_earlier_documents
 from nextscale.jobs.curate.faces.blur import blur_documents
 from nextscale.jobs.curate.originals import Row, ShardRows, list_unread, plan_units
 from nextscale.jobs.curate.redaction.apply import redact_documents
@@ -72,7 +78,9 @@ def run(spec: JobSpec[InterleaveSettings], report: Reporter) -> Manifest:
     described, left_out = limit_asked(rows, limit)
     units = plan_units(rows, read_shards(folder))
     chosen = frozenset(row["sample_id"] for row in described) if left_out else None
-    arguments = (spec.settings, spec.cache, spec.inference, chosen)
+    # The VLM must see the frames as they were before blurring.
+    earlier = index_earlier_documents(() if spec.settings.blur_faces else spec.earlier, clips, KnownImages())
+    arguments = (spec.settings, spec.cache, spec.inference, chosen, earlier)
     result = run_vlm_units(
         spec, report, units, Interleaver, arguments, [spec.settings.vlm], "clips", len(described)
     )
@@ -120,10 +128,16 @@ class Interleaver(VlmWorker[ShardRows]):
         cache: str | None,
         inference: Inference | None = None,
         described: Container[int] | None = None,
+        earlier: Earlier[tuple[Document, Media]] | None = None,
     ) -> None:
-        """Connect to the VLM. `described` has the ids of the clips to ask about, or is None for all."""
+        """Connect to the VLM.
+
+        Args:
+            described: the ids of the clips to ask about, or None for all.
+            earlier: the documents of unchanged clips by sample id. Their videos are not decoded again.
+        """
         super().__init__(output, settings.vlm, cache, inference)
-        self._settings, self._described = settings, described
+        self._settings, self._described, self._earlier = settings, described, earlier
 
     def process_unit(self, unit: Unit[ShardRows], transcript: Transcript) -> UnitResult:
         """Extract a unit's frames, get their texts from the VLM, and publish the outcomes and documents.
@@ -134,8 +148,7 @@ class Interleaver(VlmWorker[ShardRows]):
         Raises:
             UserError: the model is not available.
         """
-        clips = read_again(unit.payload, self._settings.source, self._settings.max_bytes, skip_changed=True)
-        shown = [(row, _stills(clip, row["frames"])) for row, clip in clips]
+        shown = self._read_stills(unit.payload)
         asked = [questions(row, stills) if stills else [] for row, stills in shown]
         is_described = [self._described is None or row["sample_id"] in self._described for row, _ in shown]
         replies = transcript.ask(
@@ -165,6 +178,26 @@ class Interleaver(VlmWorker[ShardRows]):
             )
             files.append(publish_documents(self._output, f"data/{unit.name}.tar", final))
         return UnitResult(table, files, {USELESS_TEXTS: useless} if useless else {})
+
+    def _read_stills(self, part: ShardRows) -> list[tuple[Row, list[Still]]]:
+        """Return each clip's row with its frames, which come from an earlier document if there is one."""
+        stored = {
+            row["source"]: _list_stored_stills(*pair)
+            for row in part.rows
+            if self._earlier and (pair := self._earlier.get(row["sample_id"]))
+        }
+        count_reused(len(stored))
+        source, max_bytes = self._settings.source, self._settings.max_bytes
+        clips = read_again(
+            part, source, max_bytes, skip_changed=True, is_done=lambda row, _: row["source"] in stored
+        )
+        return [(row, stored.get(row["source"]) or _stills(clip, row["frames"])) for row, clip in clips]
+
+
+def _list_stored_stills(document: Document, media: Media) -> list[Still]:
+    images = [one for one in document.segments if isinstance(one, ImageSegment)]
+    frames = zip(document.metadata["seconds"], images, strict=True)
+    return [Still(time, media[one.member], one.width, one.height) for time, one in frames]
 
 
 def _stills(clip: VideoRecord, times: Sequence[float]) -> list[Still]:
