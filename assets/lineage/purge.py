@@ -18,7 +18,7 @@ from dataclasses import replace
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from nextscale.assets.home.images.moving import release_outputs, remove_documents
+from nextscale.assets.home.images.moving import release_outputs, release_unindexed_tars, remove_documents
 from nextscale.assets.home.locate import Place
 from nextscale.assets.lineage.home import input_folders
 from nextscale.infra.families import SOURCE_SPECS
@@ -54,6 +54,7 @@ def purge(home: str, places: Sequence[Place], ids: Collection[int]) -> tuple[lis
         The outputs that contained or showed the samples, and the folders of the outputs that are now
         incomplete.
     """
+    release_unindexed_tars(home)  # `_strip` would delete them.
     wanted = pa.array(ids, pa.uint64())
     names = {place.folder: _names_in(place, wanted) for place in places}
     for place in (place for place in reversed(places) if place.asset.key.endswith(_READS_SOURCE)):

@@ -30,7 +30,7 @@ from nextscale.jobs.ingest.sources.shards import Shard
 SUFFIX = ".scores.parquet"
 
 RANGE = pa.field("range", pa.list_(pa.uint64()))
-"""A column that is never published. In a reusable record's first row, it has the hash and the row count."""
+"""A temporary column. A reusable record's first row has the hash of its inputs and its number of rows."""
 
 
 class _Index(BaseModel):
@@ -113,7 +113,7 @@ class UnchangedFiles:
     def _respects_takedowns(self, rows: Rows) -> bool:
         if rows.takedowns == self._takedowns:
             return True
-        # Other kinds of record are also compared by the checksums of images that their rows may lack.
+        # Rows of other kinds may omit an image's checksum, so new takedowns require reading the files.
         if self._kind not in (Record, TextRecord, VideoRecord):
             return False
         own = rows.table.slice(rows.span.start, len(rows.span)).to_pylist()

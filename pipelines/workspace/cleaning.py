@@ -35,7 +35,7 @@ class CleaningPlan:
     pruning: tuple[list[str], list[str]]
     """The outputs to prune, and the outputs whose images stay."""
     unfinished: str | None
-    """The output because of which all images stay in place, if there is one."""
+    """The name of an unfinished output whose job may be running. If it is set, no image is removed."""
 
     def measure_freed(self, folders: Collection[str]) -> int:
         """Return the bytes that removing some of the `folders` frees."""

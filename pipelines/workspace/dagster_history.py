@@ -25,7 +25,7 @@ _EVENTS_PER_QUERY = 32
 def trim_history(project: Project, instance: dg.DagsterInstance) -> int:
     """Delete the successful runs whose outputs have all been removed, with their events and logs.
 
-    A run stays if it has the latest materialisation of a partition, so no output changes its state. After a
+    A run stays if a sensor started it, or if it has the latest materialisation of a partition. After a
     kill, another call finishes the work.
 
     Returns:

@@ -42,6 +42,7 @@ def test_a_correction_leaves_the_other_drop_fresh(ray_session, tmp_path, monkeyp
     project.correct([{"record": "0.jpg", "text": "a boat"}])
     (images / "0.txt").write_text("an edited kite")  # The correction has to follow its record.
     project.run(",".join(ASSETS))
+    assert read_texts(project, "t2i/captioned")["0.jpg"] == ["a boat"]
     project.correct([{"record": "5.jpg", "action": "keep"}, {"record": "5.jpg", "text": "a small kite"}])
     rebuild(1)
     project.correct([{"record": "0.jpg", "text": "a ship"}])

@@ -79,7 +79,6 @@ def compact_images(home: str, min_used: float) -> None:
     storage.clear_unfinished(storage.join(home, IMAGES))
     if not (files := list_image_files(home)):
         return
-    _require_reachable(storage.join(home, "curated"))
     references = References(home)
     _delete([one for one in files if with_suffix(one, ".tar") not in references.users])
 
@@ -97,20 +96,34 @@ def compact_images(home: str, min_used: float) -> None:
 
 
 def prune_images(home: str, stale: Collection[str], current: Collection[str]) -> None:
-    """Point the `stale` outputs at the images of the `current` outputs, and prune their other images."""
+    """Point the `stale` outputs at the images of the `current` outputs, and prune their other images.
+
+    Raises:
+        UserError: a current tar is missing or damaged, so a stale output may have the only copy of an image.
+    """
     own = _index_all(one for one in stale if find_home(f"{one}/data/") == home)
-    images = KnownImages(read_indexes(_index_all(current))) if own else KnownImages()
+    images = _read_current_images(current) if own else KnownImages()
 
     def prune(member: Member) -> Member:
-        return (
-            member if member.is_document else images.find(member.sha256, member.name) or Member(*member[:3])
-        )
+        if member.is_document:
+            return member
+        if not (found := images.find(member.sha256, member.name)):
+            return Member(*member[:3])
+        # A current output may be a link into another home, whose files an index cannot name.
+        return found if str(found.tar).startswith(f"{home}/") else member
 
     for index in read_indexes(own):
         update_index(index, list(map(prune, index.members)))
     references = References(home)
     _delete([one for one in own if one not in references.users])
     _move_tars([one for one in own if one in references.users], references)
+
+
+def release_unindexed_tars(home: str) -> None:
+    """Move the tars that are in use, but whose own index was deleted, to `shared-images/`."""
+    references, curated = References(home), storage.join(home, "curated")
+    used = {one for one in references.users if one.startswith(f"{curated}/")}
+    _move_tars(used.difference(list_indexed_tars(curated)), references)
 
 
 def remove_documents(home: str, keys: Collection[str]) -> None:
@@ -134,15 +147,18 @@ def update_index(index: TarIndex, members: Sequence[Member]) -> None:
         replace(index, members=members).publish()
 
 
-def _require_reachable(folder: str) -> None:
-    """Refuse a folder with a broken link, behind which an unmounted disk may have outputs that use images."""
-    if storage.is_remote(folder):
-        return
-    for path in (folder, *storage.list_everything(folder)[1]):
-        if os.path.islink(path) and not os.path.exists(path):
-            raise UserError(
-                "the link is broken, so the images in use are unknown", path, "Mount its target, or delete it"
-            )
+def _read_current_images(folders: Collection[str]) -> KnownImages:
+    indexed = _index_all(folders)
+    listed = {
+        storage.join(folder, path)
+        for folder in folders
+        if (manifest := find_manifest(folder))
+        for path in manifest.paths(".tar")
+    }
+    if damaged := listed.difference(indexed):
+        fix = "Remove its output's folder and run `nextscale run`, before you prune"
+        raise UserError("a tar of the current data is missing or damaged", min(damaged), fix)
+    return KnownImages(read_indexes(indexed))
 
 
 def _index_all(folders: Iterable[str]) -> list[str]:

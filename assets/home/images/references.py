@@ -5,6 +5,7 @@ Shapes: N is the number of distinct members in use.
 
 from __future__ import annotations
 
+import os
 import re
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
@@ -12,6 +13,7 @@ from collections.abc import Collection, Iterable, Sequence
 import numpy as np
 import numpy.typing as npt
 
+from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.jobs.common.formats.known_images import read_indexes
 from nextscale.jobs.common.formats.tar_index import (
@@ -51,14 +53,15 @@ def read_layout(uri: str) -> list[Member]:
 class References:
     """The tars and members that a home's outputs refer to, whether the outputs are finished or not.
 
-    A member takes eight bytes of memory. A collision of these bytes can only keep a member for longer.
+    Only the first eight bytes of each checksum are held. A collision at worst keeps an unused member.
 
     Raises:
-        DamagedTarError: an index is damaged, so the tars in use are unknown.
+        UserError: an index is damaged or behind a broken link, so the tars in use are unknown.
     """
 
     def __init__(self, home: str, without: Collection[str] = ()) -> None:
         """Read the indexes of all outputs except the folders `without`."""
+        _require_reachable(storage.join(home, "curated"))
         self.users = defaultdict[str, list[str]](list)
         """The tars whose indexes refer to each file, by the file's URI."""
         self.shared_bytes = 0
@@ -82,7 +85,7 @@ class References:
         return np.unique(np.concatenate(parts))
 
     def plan_rewrite(self, uri: str, min_used: float) -> list[Member] | None:
-        """Return a file's used members if they have less than the fraction `min_used` of it, or else None.
+        """Return the members to keep in a rewrite, or None if at least `min_used` of the tar is in use.
 
         A member is used if any index has its checksum, wherever that index points. The result therefore stays
         the same while the indexes are being changed, and after a kill.
@@ -93,6 +96,17 @@ class References:
         is_used = self._keys_N.take(self._keys_N.searchsorted(keys), mode="clip") == keys
         used = [one for one, keep in zip(members, is_used, strict=True) if keep]
         return used if measure_members(used) < min_used * measure_members(members) else None
+
+
+def _require_reachable(folder: str) -> None:
+    """Refuse a folder with a broken link, behind which an unmounted disk may have outputs that use images."""
+    if storage.is_remote(folder):
+        return
+    for path in (folder, *storage.list_everything(folder)[1]):
+        if os.path.islink(path) and not os.path.exists(path):
+            raise UserError(
+                "the link is broken, so the images in use are unknown", path, "Mount its target, or delete it"
+            )
 
 
 def measure_members(members: Iterable[Member]) -> int:

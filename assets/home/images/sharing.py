@@ -40,11 +40,9 @@ def plan_sharing(place: Place, project: Project) -> Sharing | None:
         storage.join(project.home, "curated")
     ):
         storage.publish_bytes(marker, b"")
-    if not (
-        writes_documents(asset)
-        and asset.has_images
-        and (storage.exists(marker) if setting is None else setting)
-    ):
+    if not (writes_documents(asset) and asset.has_images):
+        return None
+    if not (storage.exists(marker) if setting is None else setting):
         return None
     keys = (
         [asset.corrects] if asset.corrects else [key for key in asset.inputs if not key.endswith("/fetched")]
@@ -56,7 +54,7 @@ def plan_sharing(place: Place, project: Project) -> Sharing | None:
 
 
 def _is_first_run(place: Place, project: Project, inputs: Sequence[str]) -> bool:
-    """Return whether an output is its stage's first, and has the recipe of the documents that it reads."""
+    """Return whether the stage has no earlier output, and the current recipe wrote its input documents."""
     own, *neighbours = (place.asset.folder(project.home, one, "") for one in list_nearby_partitions(place, 1))
     if place.asset.corrects or list_other_outputs(own, place):
         return False

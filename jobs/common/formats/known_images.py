@@ -40,7 +40,7 @@ class KnownImages:
 
     def __init__(self, indexes: Iterable[TarIndex] = ()) -> None:
         self.identities: dict[str, str] = {}
-        """The identities of the tars that were written without sharing, by their `hash_members`."""
+        """The file checksum of each tar from before sharing, by `hash_members`. An equal tar reuses it."""
         numbers, parts = dict[tuple[str, int], int](), [np.empty(0, _ROW)]
         for index in indexes:
             if (members := hash_members(index.members)) != index.identity:

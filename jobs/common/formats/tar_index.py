@@ -205,7 +205,7 @@ def find_home(uri: str) -> str:
 
 
 def locate_image_folder(uri: str) -> str:
-    """Return the folder `shared-images/<drop>` for an output's tar. Drops keep listings short."""
+    """Return the folder `shared-images/<drop>` for an output's tar. One folder would be slow to list."""
     return storage.join(find_home(uri), IMAGES, uri.rpartition("/data/")[0].split("/")[-2])
 
 

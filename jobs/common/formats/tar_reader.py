@@ -45,6 +45,7 @@ class CuratedTar:
         self.uri, self._path = storage.join(folder, path), path
         self._lock, self._ahead = threading.Lock(), dict[str, bytes]()
         self._next, self._bytes_in_order = 0, 0
+        self._moved: dict[bytes, Member] = {}
 
     @cached_property
     def index(self) -> TarIndex | None:
@@ -107,17 +108,17 @@ class CuratedTar:
             return member.content
         self.require_stored(member)
         try:
-            if not (self.index and storage.is_remote(self.uri)):
-                return read_stored(member)
+            if self._moved or not (self.index and storage.is_remote(self.uri)):
+                return read_stored(self._moved.get(member.sha256, member))
             with self._lock:
                 return _verify(member, self._read_ahead(member))
         except DamagedTarError:
             # `clean` may have moved the image since the index was read.
             latest = find_index(self.uri)
-            for one in latest.members if latest else ():
-                if one.sha256 == member.sha256 and one.tar:
-                    return read_stored(one)
-            raise
+            self._moved = {one.sha256: one for one in latest.members if one.tar} if latest else {}
+            if member.sha256 not in self._moved:
+                raise
+            return read_stored(self._moved[member.sha256])
 
     def require_stored(self, member: Member) -> str:
         """Return the URI of the file that has an image, or raise a `UserError` if the image was pruned."""

@@ -45,19 +45,25 @@ def get_known_images(output: Output) -> KnownImages:
 
 
 def publish_documents(output: Output, path: str, documents: Iterable[tuple[Document, Media]]) -> FileEntry:
-    """Publish documents as the tar `path`, and return its manifest entry. Known images are not read.
+    """Publish documents as the tar `path`, and return its manifest entry.
+
+    Known images are read only if the tar is written whole.
 
     Raises:
         UserError: the storage does not return what was written.
     """
     pairs, uri = sorted(documents, key=lambda pair: pair[0].sample_id), storage.join(output.uri, path)
+    previous = next(read_indexes([uri], skip_damaged=True), None)
+    # A restored tar must keep its identity, even if `share_images` has changed since it was written.
+    if previous and previous.identity == hash_members(previous.members):
+        output = SharingOutput(output.uri, get_known_images(output), 0)
     if not isinstance(output, SharingOutput):
         return _publish_unshared(output, path, pairs, SMALL_TAR_BYTES)
     members, new = _describe_members(pairs, output.images)
     if (size := measure_tar(members)) < output.min_bytes:
         return _publish_unshared(output, path, pairs, output.min_bytes)
     # A tar from before sharing was turned on keeps its identity, or everything after it would be stale.
-    content, previous = hash_members(members), next(read_indexes([uri], skip_damaged=True), None)
+    content = hash_members(members)
     identity = output.images.identities.get(content, content)
     identity = previous.identity if previous and hash_members(previous.members) == content else identity
     # A whole tar is restored in place, because other outputs may refer to it.

@@ -6,11 +6,18 @@ import random
 import shutil
 from itertools import count
 from pathlib import Path
+from unittest.mock import Mock
 
 import pyarrow.parquet as pq
 import pytest
 
-from nextscale.assets.home.images.moving import compact_images, prune_images, remove_documents
+import nextscale
+from nextscale.assets.home.images.moving import (
+    compact_images,
+    prune_images,
+    release_unindexed_tars,
+    remove_documents,
+)
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import Counts
@@ -22,7 +29,10 @@ from nextscale.jobs.common.formats.known_images import KnownImages, add_index, r
 from nextscale.jobs.common.formats.tar_index import DamagedTarError
 from nextscale.jobs.common.formats.tar_reader import CuratedTar
 from nextscale.jobs.common.formats.tar_writer import SharingOutput, publish_documents
+from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.curate.documents import drawing_document
+from nextscale.jobs.curate.understanding.settings import WriteSettings
+from nextscale.jobs.curate.understanding.write import Writer
 from nextscale.pipelines.datasets.pipeline import pipeline_of
 from nextscale.pipelines.workspace.disk_usage import remove_outputs
 from nextscale.pipelines.workspace.image_usage import measure_images
@@ -43,7 +53,9 @@ def make_documents(numbers):
     def make(number):
         sha256 = hashlib.sha256(data := make_image(number)).hexdigest()
         image = {"format": "jpg", "width": 1, "height": 1, "sha256": sha256}
-        return drawing_document(number, "t2i", [image], [data], f"caption <{number}>", {})
+        return drawing_document(
+            number, "t2i", [image], [data], f"caption <{number}>", {"source": str(number)}
+        )
 
     return list(map(make, numbers))
 
@@ -153,6 +165,7 @@ def test_a_purge_erases_the_image_and_its_text_everywhere(tmp_path):
     purge(tmp_path)
     assert list_stored(tmp_path) == sorted({*FIRST, 20, 21} - {4, 11})
     assert b"caption <4>" not in b"".join(read_files(tmp_path).values())
+    assert not any("caption <4>" in str(pq.read_table(one).to_pylist()) for one in tmp_path.rglob("*.index"))
     for folder, numbers in ((first, FIRST), (second, SECOND)):
         assert read(folder) == make_documents(one for one in numbers if one not in (4, 11))
 
@@ -185,6 +198,7 @@ def test_a_kill_before_any_write_loses_nothing_and_changes_no_byte(tmp_path, mon
                 break
             except KeyboardInterrupt:
                 assert read(locate(home, 3)) == make_documents(THIRD)
+                assert operation is prune or read(locate(home, 2))[:4] == make_documents(SECOND[:4])
         operation(home)
         assert read_files(home) == read_files(whole), f"killed before write {moment}"
     assert moment > 3
@@ -242,9 +256,74 @@ def test_cleaning_removes_leftovers_but_no_file_of_the_user(tmp_path):
 def test_outputs_on_another_disk_keep_their_images_even_if_it_is_not_mounted(tmp_path, path):
     *_, third = publish_versions(home := tmp_path / "home")
     (home / path).symlink_to((home / path).rename(tmp_path / "disk"))
-    clean(home)
     (tmp_path / "disk").rename(tmp_path / "unmounted")
     with pytest.raises(UserError, match="the link is broken"):
-        compact_images(str(home), 1)
+        clean(home)
     (tmp_path / "unmounted").rename(tmp_path / "disk")
+    clean(home)
     assert read(third) == make_documents(THIRD)
+
+
+@pytest.mark.parametrize("spelling", ["home/", "link", "home/../home"])
+def test_another_spelling_of_the_home_cleans_the_same_files(tmp_path, spelling):
+    publish_versions(tmp_path / "home")
+    clean(expected := shutil.copytree(tmp_path / "home", tmp_path / "expected"))
+    (tmp_path / "link").symlink_to("home")
+    clean(nextscale.Project("demo", home=f"{tmp_path}/{spelling}").home)
+    assert read_files(tmp_path / "home") == read_files(expected)
+
+
+def test_a_purged_image_does_not_return_when_tars_are_rewritten(tmp_path):
+    _, second, _ = publish_versions(tmp_path)
+    remove_documents(str(tmp_path), {format_id(4)})
+    clean(tmp_path, min_used=1)
+    assert read(second) == make_documents(one for one in SECOND if one != 4)
+    assert 4 not in list_stored(tmp_path)
+
+
+@pytest.mark.parametrize("inspects", [False, True])
+def test_dialogues_about_shared_images_read_no_image(tmp_path, monkeypatch, inspects):
+    source = publish(tmp_path, 1, FIRST)
+    images = KnownImages(read_indexes([f"{source}/data/0.tar"]))
+    output, settings = (
+        SharingOutput(locate(tmp_path, 2), images, 0),
+        WriteSettings(rewritten=0.5, inverted=0.5, knowledge=0, text_rich=None, vlm={"kind": "source"}),
+    )
+    with monkeypatch.context() as patch:
+        patch.setattr(Writer, "inspects_images", Writer.inspects_images or inspects)
+        patch.setattr(storage, "read_range", reading := Mock(wraps=storage.read_range))
+        Writer(output, source, settings.vlm, None, settings, 0, None)(Unit("0", "data/0.tar"))
+    assert reading.call_count == 6 * inspects
+    written = {data for _, media in CuratedTar(output.uri, "data/0.tar") for data in media.values()}
+    assert written == set(map(make_image, range(6)))
+
+
+def test_pruning_keeps_the_only_copy_of_a_current_image(tmp_path):
+    first, current = (publish(tmp_path, version, FIRST, shares=False) for version in (1, 3))
+    for file in Path(current).glob("data/0.*"):
+        file.unlink()
+    with pytest.raises(UserError, match="missing or damaged"):
+        prune(tmp_path)
+    assert read(first) == make_documents(FIRST)
+
+
+def test_pruning_refers_to_no_file_of_another_home(tmp_path):
+    first = publish(tmp_path / "home", 1, FIRST)
+    Path(locate(tmp_path / "home", 3)).symlink_to(publish_versions(tmp_path / "other")[2])
+    prune(tmp_path / "home")
+    assert list(CuratedTar(first, "data/0.tar"))[:4] == make_documents(range(4))
+
+
+def test_a_purge_keeps_the_other_images_of_a_used_tar_whose_index_was_deleted(tmp_path):
+    first, _, third = publish_versions(tmp_path)
+    Path(first, "data/0.index").unlink()
+    release_unindexed_tars(str(tmp_path))
+    purge(tmp_path)
+    assert read(third) == make_documents(THIRD)
+    assert 4 not in list_stored(tmp_path)
+
+
+def test_restoring_with_sharing_turned_off_keeps_the_hash(tmp_path):
+    before = read_manifest(folder := publish(tmp_path, 1, FIRST)).hash
+    Path(folder, "data/0.tar").unlink()
+    assert read_manifest(publish(tmp_path, 1, FIRST, shares=False)).hash == before

@@ -113,7 +113,7 @@ class Bundles:
     def _read_stamp(self, file: FileInfo) -> tuple[int, ...] | None:
         """Return a local file's times, or None if the file differs from its listing.
 
-        The listed version is not enough, because it stays the same if a source only seems to be a copy.
+        A listing keeps its versions when a source looks like a copy, even if a file's bytes differ.
         """
         if is_lost_row(file):
             return ()
@@ -168,7 +168,7 @@ def _split(source: kinds.OneSource, shard: Shard, root: Root) -> list[_Bundle]:
 
 
 def _split_pages(shard: Shard, root: Root) -> Iterator[_Bundle]:
-    """Yield a bundle for each page, in which an image's facts name no other page."""
+    """Yield a bundle for each page and its images. Other pages are removed from the images' metadata."""
     images = defaultdict[str, list[FileInfo]](list)
     for file in shard.files:
         facts = facts_of(file)
