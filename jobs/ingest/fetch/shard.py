@@ -83,7 +83,9 @@ def fetch_shard(
     if wrong := tars.find_mismatch(rows):
         if place:  # The image may come from a damaged tar of an earlier round.
             storage.remove(place)
-        raise UserError("the stored image differs from its download", wrong, "Run again to repeat the download")
+        raise UserError(
+            "the stored image differs from its download", wrong, "Run again to repeat the download"
+        )
     receipt = _publish(output, shard, rows, [*tars.files, *logs])
     if place and not has_changed_files(source, shard):
         text = Pointer(output=storage.way(place, output.uri), receipt=receipt).model_dump_json()
