@@ -47,7 +47,7 @@ from nextscale.jobs.curate.originals import Row, ShardRows, list_unread, plan_un
 from nextscale.jobs.curate.redaction.apply import redact_documents
 from nextscale.jobs.curate.video.clips import open_video
 from nextscale.jobs.curate.video.documents import Still, drop_useless_texts, interleave, questions
-from nextscale.jobs.curate.video.originals import UNAVAILABLE, read_again, rows_of
+from nextscale.jobs.curate.video.originals import CROP, FRAME_SIZE, UNAVAILABLE, read_again, rows_of
 from nextscale.jobs.curate.video.settings import InterleaveSettings
 from nextscale.jobs.curate.video.show import show_documents
 from nextscale.jobs.curate.vlm_runner import UnitResult, VlmWorker, run_vlm_units
@@ -64,6 +64,9 @@ USELESS_TEXTS = "useless_texts"
 _CLIP = ["sample_id", "source", "shard", "bytes", "sha256", "width", "height"]
 _CLIP += ["caption", "caption_problem", "truth", "frames"]
 
+_FRAME_COLUMNS = ("source", "sha256", "frames", "width", "height", CROP, FRAME_SIZE)
+"""The columns that determine a clip's frames. Other columns, such as ranks, depend on the whole drop."""
+
 
 def run(spec: JobSpec[InterleaveSettings], report: Reporter) -> Manifest:
     """Build interleaved frame-and-text documents from the drop's selected clips, and publish them.
@@ -79,7 +82,8 @@ def run(spec: JobSpec[InterleaveSettings], report: Reporter) -> Manifest:
     units = plan_units(rows, read_shards(folder))
     chosen = frozenset(row["sample_id"] for row in described) if left_out else None
     # The VLM must see the frames as they were before blurring.
-    earlier = index_earlier_documents(() if spec.settings.blur_faces else spec.earlier, clips, KnownImages())
+    folders = () if spec.settings.blur_faces else spec.earlier
+    earlier = index_earlier_documents(folders, clips, KnownImages(), _FRAME_COLUMNS)
     arguments = (spec.settings, spec.cache, spec.inference, chosen, earlier)
     result = run_vlm_units(
         spec, report, units, Interleaver, arguments, [spec.settings.vlm], "clips", len(described)
