@@ -33,6 +33,9 @@ class Resources(BaseModel):
     """The number of GPUs per worker. None means one GPU if any is available."""
     without_workers: bool = False
     """Whether the model runs in the job's own process instead of in workers, so that process gets `gpus`."""
+    stage: str | None = Field(default=None, exclude_if=lambda stage: stage is None)
+    """A name that the jobs for all drops of one stage have in common. They share `workers` and loaded models.
+    """
 
 
 class Sharing(BaseModel):

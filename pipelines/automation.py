@@ -17,7 +17,7 @@ from collections.abc import Callable, Mapping
 import dagster as dg
 
 from nextscale.assets.execution.killed import end_killed_runs
-from nextscale.assets.execution.pools import ensure_limits
+from nextscale.assets.execution.pools import ensure_limits, fit_limits_to_launcher
 from nextscale.assets.execution.sources import report_drops
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.locate import find_drops
@@ -74,7 +74,8 @@ def discovery(load: Load, namespace: Namespace = UNPREFIXED) -> dg.SensorDefinit
         ensure_limits(context.instance, namespace)
         with failing_in_one_line():
             try:
-                drops = report_drops(load(), context.instance)
+                fit_limits_to_launcher(context.instance, project := load())
+                drops = report_drops(project, context.instance)
             except NoDataYetError as error:
                 return _skip_without_data(error)
         return dg.SkipReason(f"{sum(map(len, drops.values()))} drops; materialize the ones you need")

@@ -75,10 +75,14 @@ def bring_up_to_date(project: Project) -> dg.JobDefinition:
         pool=names.pool(CORES),
         ins={"seen": dg.In(dg.Nothing)},
         out=dg.Out(dg.Nothing),
-        description="Build missing and stale assets in dependency order.",
+        description="Build missing and stale assets, each as soon as its inputs are finished.",
     )
     def make(context: dg.OpExecutionContext, config: BringUpToDate) -> None:
-        watched = replace(project, watch=lambda key, part: RunLog(context.log, describe(key, part)))
+        watched = replace(
+            project,
+            watch=lambda key, part: RunLog(context.log, describe(key, part)),
+            on_failure=lambda key, part, error: context.log.error(f"{describe(key, part)} failed: {error}"),
+        )
         results = []
         with failing_in_one_line():
             assets = job_assets(project.recipe)

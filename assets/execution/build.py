@@ -11,6 +11,7 @@ import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import replace
+from functools import partial
 from itertools import dropwhile
 from pathlib import Path
 from typing import Any
@@ -34,6 +35,7 @@ from nextscale.assets.execution.before_training import (
     with_previews,
 )
 from nextscale.assets.execution.canceling import mark_canceling
+from nextscale.assets.execution.early_drops import find_awaited_output
 from nextscale.assets.execution.gpu_setup import check_gpu_setup_of, check_gpu_use_of
 from nextscale.assets.execution.memory_check import check_gpus_of, fit_spec_to_gpus
 from nextscale.assets.execution.metadata import output_metadata, page_description
@@ -41,6 +43,7 @@ from nextscale.assets.execution.model_check import check_models_of
 from nextscale.assets.execution.plugin_check import check_plugins_of, require_trusted_plugins
 from nextscale.assets.execution.pools import pool_of
 from nextscale.assets.execution.reporter import DagsterReporter
+from nextscale.assets.execution.request_limits import lock_services
 from nextscale.assets.execution.sources import pin_listings_of_run, raw_assets
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home import running_jobs
@@ -57,7 +60,14 @@ from nextscale.assets.home.images.moving import wait_for_images
 from nextscale.assets.home.images.restoring import find_unreadable_tars, mend_earlier_outputs
 from nextscale.assets.home.images.sharing import plan_sharing
 from nextscale.assets.home.incomplete_outputs import is_incomplete, reopen
-from nextscale.assets.home.locate import Locator, Place, describe, find_drops, input_partitioning
+from nextscale.assets.home.locate import (
+    Locator,
+    NotReadyError,
+    Place,
+    describe,
+    find_drops,
+    input_partitioning,
+)
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.namespace import UNPREFIXED
@@ -68,11 +78,12 @@ from nextscale.infra.errors import StoppedError, UserError
 from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec
 from nextscale.infra.launching.launch import submission_id
-from nextscale.infra.outputs.manifest import Manifest, find_manifest
+from nextscale.infra.outputs.manifest import Manifest, digest, find_manifest
 from nextscale.infra.plugins.archive import archive_plugins
 from nextscale.infra.plugins.settings import plugins_in
 from nextscale.infra.reporter import Reporter, SilentReporter
 from nextscale.infra.system.alive import in_turn
+from nextscale.infra.system.turns import raise_if_canceled
 from nextscale.jobs.common.fingerprints.pins import apply_pins, pin, revisions
 from nextscale.jobs.curate.corrections.log import FILE as CORRECTIONS_FILE
 from nextscale.jobs.train.settings import TrainSettings
@@ -193,11 +204,19 @@ def _materialize(
     asset: JobAsset, project: Project, context: dg.AssetExecutionContext
 ) -> dg.MaterializeResult[None]:
     """Run one Dagster step: locate the output, build it unless it is finished, and check it."""
+    raise_if_canceled()
     wait_for_images(project.home, context.log.info)
-    start = time.monotonic()
     partition = str(context.partition_key) if context.has_partition_key else None
     records = InstanceRecords(project, context.instance)
-    place = _prepare_output(asset.key, partition, project, records.drops(), context)
+    start = time.monotonic()
+    prepare = partial(_prepare_output, asset.key, partition, project, records.drops(), context)
+    try:
+        place = prepare()
+    except NotReadyError:
+        if not (asset.earlier_drops and partition):
+            raise
+        _await_earlier_drops(asset.key, partition, project, records.drops(), context)
+        start, place = time.monotonic(), prepare()
     manifest, reused = (place.manifest, True) if place.manifest else _build_output(place, project, context)
     if not is_stand_in(place):
         record(project, place)
@@ -226,6 +245,32 @@ def _materialize(
         },
         check_results=_convert_verdicts(verdicts) + old_check_results(asset.key, verdicts),
     )
+
+
+def _await_earlier_drops(
+    key: str, drop: str, project: Project, drops: Drops, context: dg.AssetExecutionContext
+) -> None:
+    """Wait for or build the outputs of earlier drops that a step needs; `early_drops.py` explains why.
+
+    Raises:
+        UserError: such an output cannot be built, or fails a blocking check.
+    """
+    while place := find_awaited_output(
+        key, drop, locator := Locator(project, drops, recall=True), drops, context
+    ):
+        name = describe(place.asset.key, place.partition)
+        context.log.info(f"waiting for {name}")
+        with _lock_output(spec_of(place, project), project, context.instance, context.log.info):
+            if find_manifest(place.folder):
+                continue
+        for made, partition in locator.read_by(place.asset, place.partition):
+            if partition == place.partition and (read := locator.place(made.key, partition)).manifest:
+                for check, verdict in run_checks(read, read.manifest, project):
+                    if check.blocks and not verdict.passed:
+                        where, fix = describe(made.key, partition), "Correct that drop first"
+                        raise UserError(f"check {check.name} failed: {verdict.why}", where, fix)
+        locator.forget(place)
+        _build_output(place, replace(project, watch=None), context, is_own=False)
 
 
 def _prepare_output(
@@ -275,7 +320,9 @@ def _convert_verdicts(verdicts: Sequence[tuple[Check, Verdict]]) -> list[dg.Asse
     ]
 
 
-def _build_output(place: Place, project: Project, context: dg.AssetExecutionContext) -> tuple[Manifest, bool]:
+def _build_output(
+    place: Place, project: Project, context: dg.AssetExecutionContext, is_own: bool = True
+) -> tuple[Manifest, bool]:
     """Check that the job of an unfinished output may run, prepare it, and run it.
 
     Returns:
@@ -283,7 +330,7 @@ def _build_output(place: Place, project: Project, context: dg.AssetExecutionCont
     """
     asset = place.asset
     watch: Reporter = project.watch(asset.key, place.partition) if project.watch else SilentReporter()
-    report = DagsterReporter(context, watch)
+    report = DagsterReporter(context, watch, observes=is_own)
     refuse_repeat(project, place)
     project.launcher.require_ready(project.home, bool(asset.resources.gpus))
     if asset.is_training and not project.models_checked:
@@ -336,6 +383,10 @@ def _prepare_job(
     models = revisions(project.home, settings)
     add_missing_contents(project.home, asset.key, place.partition)
     record(project, place, models)
+    if asset.partitioning.startswith("drop") and len(project.find_listings(asset.family)) > 1:
+        weights = [some for key, some in place.upstream.items() if key.startswith("tokenizer/")]
+        stage = digest([project.home, asset.key, asset.code_version(project.recipe), models, weights])[:16]
+        spec = spec.model_copy(update={"resources": spec.resources.model_copy(update={"stage": stage})})
     earlier, forgotten = earlier_outputs(place, project, models), update_signatures(project.home)
     return job, spec.model_copy(
         update={"earlier": earlier, "forgotten": forgotten, "sharing": plan_sharing(place, project)}
@@ -355,14 +406,18 @@ def _inspect_training_data(
     return with_previews(spec, locator, captioned)
 
 
+def _locate_locks(project: Project, instance: dg.DagsterInstance) -> Path:
+    # Keep the locks in the home if it is local, so that the runs of all Dagster instances share them.
+    locks = instance.root_directory if storage.is_remote(project.home) else dagster_home(project.home)
+    return Path(locks, running_jobs.FOLDER)
+
+
 def _lock_output(
     spec: JobSpec[Any], project: Project, instance: dg.DagsterInstance, log: Callable[[str], None]
 ) -> AbstractContextManager[int]:
     """Return the lock that a process must hold while it changes an output's files."""
-    # Keep the lock in the home if it is local, so that the runs of all Dagster instances share it.
-    locks = instance.root_directory if storage.is_remote(project.home) else dagster_home(project.home)
     return in_turn(
-        Path(locks, running_jobs.FOLDER, submission_id(spec)),
+        _locate_locks(project, instance) / submission_id(spec),
         lambda: log("another process is building this output; waiting for it to finish"),
     )
 
@@ -380,7 +435,9 @@ def _launch_job(
             _lock_output(spec, project, instance, report.log) as descriptor,
             running_jobs.publishing_progress(descriptor, spec, report.latest),
         ):
-            made = find_manifest(spec.output)
-            return made or project.launcher.run(job, spec, report), made is not None
+            if made := find_manifest(spec.output):
+                return made, True
+            with lock_services(spec, _locate_locks(project, instance), report.log):
+                return project.launcher.run(job, spec, report), False
     finally:
         report.close()

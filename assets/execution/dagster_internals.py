@@ -17,10 +17,11 @@ import dagster as dg
 import yaml
 from dagster._config import ConfigType, ConfigTypeKind, PostProcessingError
 from dagster._core.remote_origin import RegisteredCodeLocationOrigin, RemoteRepositoryOrigin
+from dagster._core.storage.noop_compute_log_manager import NoOpComputeLogManager
 from dagster._utils.interrupts import check_captured_interrupt as check_captured_interrupt
 from dagster._utils.schedules import get_next_cron_tick as get_next_cron_tick
 
-_MAX_ENGINES = 16
+_MAX_ENGINES = 80
 
 
 class ConvertedType(ConfigType):
@@ -70,6 +71,17 @@ def freeze_partitions(instance: dg.DagsterInstance, keys: Mapping[str, Sequence[
     view.has_dynamic_partition = lambda partitions_def_name, partition_key: (
         partition_key in list_keys(partitions_def_name)
     )
+    same: dg.DagsterInstance = view
+    return same
+
+
+def without_compute_logs(instance: dg.DagsterInstance) -> dg.DagsterInstance:
+    """Return a view of a Dagster instance whose runs do not capture stdout and stderr.
+
+    Dagster redirects the descriptors of the whole process, which runs in several threads cannot each do.
+    """
+    view: Any = copy.copy(instance)
+    view._compute_log_manager = NoOpComputeLogManager()
     same: dg.DagsterInstance = view
     return same
 

@@ -10,8 +10,11 @@ from __future__ import annotations
 
 import dagster as dg
 
+from nextscale.assets.execution.run_slots import MAX_RUNS, read_max_runs, uses_cluster
+from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.namespace import UNPREFIXED, Namespace
+from nextscale.infra.hardware.machines import read_memory_gib
 
 CORES = "cores"
 """The name of the concurrency pool for runs that use all cores of a machine, such as curation and packing."""
@@ -21,6 +24,9 @@ GPU = "gpu"
 
 It covers trainings, token extraction, evaluations, and any other job that requests GPUs.
 """
+
+_GIB_PER_RUN = 3
+"""The memory to allow for a run that Dagster starts, which is a process of its own."""
 
 _GPU_GROUPS = frozenset({"tokenizer", "diffusion", "tokens", "training", "evaluation"})
 
@@ -41,3 +47,25 @@ def ensure_limits(instance: dg.DagsterInstance, namespace: Namespace = UNPREFIXE
         return
     for pool in {namespace.pool(CORES), namespace.pool(GPU)} - storage.get_concurrency_keys():
         storage.initialize_concurrency_limit_to_default(pool)
+
+
+def fit_limits_to_launcher(instance: dg.DagsterInstance, project: Project) -> None:
+    """Let several runs of a pool execute at once while a home uses a cluster, as a backfill needs.
+
+    Without a cluster, each run starts a Ray with all cores, so the limit returns to 1. A limit that a user
+    has set, and the pools of a user's own Dagster deployment, stay as they are.
+    """
+    if not project.has_pages or instance.get_concurrency_config().pool_config.default_pool_limit != 1:
+        return
+    storage, notes, wanted = instance.event_log_storage, instance.daemon_cursor_storage, 1
+    if uses_cluster(project):
+        wanted = read_max_runs() or max(1, min(MAX_RUNS, int(read_memory_gib() / _GIB_PER_RUN)))
+    for pool in storage.get_pool_limits():
+        key = f"nextscale/limit/{pool.name}"
+        if (
+            pool.name in (CORES, GPU)
+            and pool.limit != wanted
+            and (pool.from_default or notes.get_cursor_values({key}).get(key) == str(pool.limit))
+        ):
+            storage.set_concurrency_slots(pool.name, wanted)
+            notes.set_cursor_values({key: str(wanted)})

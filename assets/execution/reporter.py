@@ -11,6 +11,7 @@ import dagster as dg
 from nextscale.assets.execution.metadata import picture_markdown
 from nextscale.infra.launching.job_progress import JobProgress
 from nextscale.infra.reporter import Reporter
+from nextscale.infra.system.turns import raise_if_canceled
 
 SECONDS = 2.0
 """The minimum number of seconds between two progress lines, or two metric reports, sent to Dagster.
@@ -25,7 +26,9 @@ class DagsterReporter:
     It also forwards every report to a second reporter, without throttling.
     """
 
-    def __init__(self, context: dg.AssetExecutionContext, watch: Reporter) -> None:
+    def __init__(self, context: dg.AssetExecutionContext, watch: Reporter, *, observes: bool = True) -> None:
+        """Create a reporter. `observes` is false if the job builds an output other than the step's own."""
+        self._observes = observes
         self._context = context
         self._watch = watch
         self.latest = JobProgress()
@@ -36,6 +39,7 @@ class DagsterReporter:
 
     def progress(self, done: int, total: int, unit: str) -> None:
         """Log how many items the job has finished, at most once per interval and again at the end."""
+        raise_if_canceled()
         self._watch.progress(done, total, unit)
         self.latest.progress(done, total, unit)
         with self._lock:
@@ -78,6 +82,8 @@ class DagsterReporter:
             self._waiting = {}
 
     def _observe(self, metadata: dict[str, Any]) -> None:
+        if not self._observes:
+            return
         partition = self._context.partition_key if self._context.has_partition_key else None
         key = self._context.asset_key
         self._context.log_event(dg.AssetObservation(key, partition=partition, metadata=metadata))

@@ -19,7 +19,7 @@ _MAX_DROP_DISTANCE = 8
 _OUTPUTS_PER_DROP = 2
 """The number of recent outputs per drop that are searched for reusable results.
 
-One is not enough, because the preceding drops have just been rebuilt.
+One is not enough, because the preceding drops may have just been rebuilt.
 """
 
 _MODEL_INPUT_PREFIX = "tokenizer/"
@@ -45,9 +45,7 @@ def earlier_outputs(place: Place, project: Project, revisions: Mapping[str, str]
         return ()
     own, *others = (asset.folder(project.home, one, "") for one in list_nearby_partitions(place))
     # On a first run, each drop has at most its current output, so there is nothing to reuse.
-    if not list_other_outputs(own, place) and (
-        not others or len(storage.list_folders(others[0])) < _OUTPUTS_PER_DROP
-    ):
+    if not list_other_outputs(own, place) and not follows_updated_drop(place, project):
         return ()
     now = origin_of(place, project.recipe, project.home)
     wanted = _reuse_key(now, project)
@@ -61,6 +59,24 @@ def earlier_outputs(place: Place, project: Project, revisions: Mapping[str, str]
         for area in (own, *others)
         for one in islice(filter(fits, list_other_outputs(area, place)), _OUTPUTS_PER_DROP)
     )
+
+
+def follows_updated_drop(place: Place, project: Project) -> bool:
+    """Return whether an update may have pushed records into an output's drop from one of the drops before.
+
+    The nearest earlier drop with an output decides, whether it has been rebuilt or is still stale.
+    """
+    asset, (own, *nearby) = place.asset, map(str, list_nearby_partitions(place))
+    listings = project.find_listings(asset.family) if nearby else {}
+    for partition in (one for one in nearby if (len(one), one) < (len(own), own)):
+        listing = listings.get(partition.partition(SEPARATOR)[0])
+        outputs = list_other_outputs(asset.folder(project.home, partition, ""), place)
+        if len(outputs) > 1:
+            return True
+        if outputs and listing:
+            built, listed = (storage.modified(storage.join(one, MANIFEST)) for one in (outputs[0], listing))
+            return built < listed
+    return False
 
 
 def _find_earlier_packs(place: Place, project: Project) -> tuple[str, ...]:

@@ -68,6 +68,8 @@ class Project:
 
     If this is None, the listings of the latest discovery are always used.
     """
+    on_failure: Callable[[str, str | None, Exception], None] | None = None
+    """A callback for each asset and partition that fails while the command goes on with independent work."""
     _manifests: dict[str, Manifest] = field(default_factory=dict, init=False, repr=False, compare=False)
 
     def __post_init__(self) -> None:

@@ -113,15 +113,20 @@ def old_gpu_problem(gpus: Sequence[Gpu]) -> SetupProblem | None:
     return None
 
 
-def this_machine() -> Machine:
-    """Inspect the machine that this process runs on, and return its memory, GPUs and network transport."""
+def read_memory_gib() -> float:
+    """Return this machine's main memory in GiB, or the memory limit if the process runs in a container."""
     from ray._common.utils import get_system_memory
 
+    return float(get_system_memory() / _GIB)
+
+
+def this_machine() -> Machine:
+    """Inspect the machine that this process runs on, and return its memory, GPUs and network transport."""
     gpus = local_gpus()
     problem = gpu_problem(gpus)
     return Machine(
         address=socket.gethostname(),
-        gib=get_system_memory() / _GIB,
+        gib=read_memory_gib(),
         gpus=gpus,
         transport=nccl_transport() if gpus else None,
         gpu_problem=problem,

@@ -17,7 +17,7 @@ import sys
 import threading
 import time
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Coroutine, Iterator
 from contextlib import aclosing, contextmanager
 from functools import cache
 from itertools import count
@@ -45,6 +45,7 @@ from nextscale.infra.preflight import (
     require_healthy,
 )
 from nextscale.infra.reporter import Reporter
+from nextscale.infra.system.turns import raise_if_canceled, waiting
 
 if TYPE_CHECKING:
     from ray.job_submission import JobSubmissionClient
@@ -139,7 +140,12 @@ class RayJobsLauncher:
             RuntimeError: the job failed for another reason. The message contains the end of its log.
         """
         client = server.connect(self.address)
-        name = self._start(client, job, spec, report)
+        with waiting():
+            return self._await_manifest(client, self._start(client, job, spec, report), spec, report)
+
+    def _await_manifest(
+        self, client: JobSubmissionClient, name: str, spec: JobSpec[Any], report: Reporter
+    ) -> Manifest:
         try:
             own_lines = _follow(client, name, report)
         except BaseException as error:
@@ -187,6 +193,10 @@ class RayJobsLauncher:
     def count_gpus(self, home: str) -> int:
         """Return the number of GPUs that the Ray cluster has or can add, from the same reports."""
         return int(_preflight(self.address, home).gpus)
+
+    def inspect_cluster(self, home: str) -> Cluster:
+        """Return the reports of the cluster's nodes, which `require_ready` checks."""
+        return _preflight(self.address, home)
 
     def _start(self, client: JobSubmissionClient, job: str, spec: JobSpec[Any], report: Reporter) -> str:
         """Submit the job unless an attempt is still running, and return the submission id of the attempt.
@@ -280,7 +290,7 @@ def _follow(client: JobSubmissionClient, name: str, report: Reporter) -> deque[s
     follower = _LogFollower(report)
 
     def attempt() -> str:
-        is_closed = asyncio.run(follower.tail(client, name))
+        is_closed = asyncio.run(_await_unless_canceled(follower.tail(client, name)))
         state = server.state_now(client, name)
         # A proxy may close the stream cleanly before the line that says why the job failed.
         if state in FINAL and not (is_closed and state == "SUCCEEDED"):
@@ -290,6 +300,15 @@ def _follow(client: JobSubmissionClient, name: str, report: Reporter) -> deque[s
     while server.retry_with_backoff(attempt, client.get_address()) not in FINAL | {MISSING}:
         time.sleep(server.FIRST_WAIT_SECONDS)
     return follower.own_lines
+
+
+async def _await_unless_canceled(call: Coroutine[Any, Any, bool]) -> bool:
+    """Return a coroutine's result, or raise `KeyboardInterrupt` once this thread's run is canceled."""
+    task = asyncio.create_task(call)
+    while not task.done():
+        await asyncio.wait([task], timeout=0.5)
+        raise_if_canceled()
+    return task.result()
 
 
 class _LogFollower:

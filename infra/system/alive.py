@@ -23,6 +23,7 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 
 from nextscale.infra.files.permissions import explain_denied_writes
+from nextscale.infra.system.turns import waiting
 
 BEAT_SECONDS = 20
 """The interval in seconds at which a process touches its liveness file, as a heartbeat."""
@@ -87,7 +88,8 @@ def in_turn(path: Path, on_wait: Callable[[], None] = lambda: None) -> Iterator[
                 break
             if not attempt:
                 on_wait()
-            time.sleep(TURN_SECONDS)
+            with waiting():
+                time.sleep(TURN_SECONDS)
         yield descriptor
 
 

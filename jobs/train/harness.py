@@ -62,6 +62,7 @@ Lost workers take a while to release their resources, and lost nodes may come ba
 _ENDED_BY_RAY = "running low on memory"
 """The text in an actor's cause of death which shows that Ray's memory monitor killed the actor."""
 
+_POLLS_TO_SEE_ROOM, _POLLS_BETWEEN_PAUSES = 10, 1200
 _POLL_SECONDS = 0.2
 _RECENT_POLLS = 600
 """The number of polls during which a kernel OOM kill is taken as the cause of a worker's death.
@@ -275,7 +276,9 @@ def find_room(team: Team, log: Log, is_asked_to_stop: Callable[[], bool] = lambd
     import ray
     from ray.autoscaler.sdk import request_resources
 
-    polls, patience = 0, round(ROOM_SECONDS / _POLL_SECONDS)
+    from nextscale.jobs.common.runtime.pool_access import make_room_for_training
+
+    polls, quiet_polls, patience = 0, 0, round(ROOM_SECONDS / _POLL_SECONDS)
     try:
         while True:
             cluster, free = ray.cluster_resources(), ray.available_resources()
@@ -288,6 +291,10 @@ def find_room(team: Team, log: Log, is_asked_to_stop: Callable[[], bool] = lambd
                 return replace(scaling, num_workers=room)
             if is_asked_to_stop():
                 raise StoppedError("stopped on request, while waiting for workers", "training")
+            # Data jobs pass their workers on, so room would never appear by itself. If pausing them has not
+            # helped, another training holds the resources, and they go on for a while.
+            if quiet_polls % _POLLS_BETWEEN_PAUSES >= _POLLS_TO_SEE_ROOM or not make_room_for_training():
+                quiet_polls += 1
             if polls % _POLLS_PER_REQUEST == 0:
                 request_resources(bundles=[needs] * team.most)
             if polls == patience:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import sys
 from collections import defaultdict
-from collections.abc import Container, Iterable, Iterator, Sequence
+from collections.abc import Collection, Container, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from nextscale.assets.compat.lost_packs import describe_lost_packs
@@ -87,14 +87,18 @@ def _describe_frozen(
         yield f"the data has changed, and the tokenizer stays frozen; to fit it to the new data: {again}"
 
 
-def report_kept_outputs_on_failure(results: Iterable[StageResult], home: str) -> Iterator[StageResult]:
-    """Yield a run's results. If the run fails, print to stderr how many new outputs it has kept."""
+def report_kept_outputs_on_failure(
+    results: Iterable[StageResult], home: str, failed: Collection[str] = ()
+) -> Iterator[StageResult]:
+    """Yield a run's results. If the run fails, print the `failed` outputs and the number of new ones."""
     computed = []
     try:
         for result in results:
             computed += [] if result.reused else [result.asset]
             yield result
     except Exception as error:
+        if failed:
+            print(f"failed: {', '.join(sorted(failed))}", file=sys.stderr)
         if computed and not isinstance(error, StoppedError):
             kept = f"{len(computed):,} new output{'s' * (len(computed) > 1)}, up to {computed[-1]}"
             print(f"stopped after {kept}; the next run reuses all finished work", file=sys.stderr)

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
-from itertools import chain
+from functools import partial
 from typing import Literal
 
 from nextscale.assets.execution.cpu_check import check_cpu_precision
@@ -16,14 +16,15 @@ from nextscale.assets.execution.model_check import check_models_of
 from nextscale.assets.execution.plugin_check import check_plugins_of
 from nextscale.assets.execution.sources import report_drops
 from nextscale.assets.graph import families_read, job_assets
-from nextscale.assets.home.locate import Locator, all_places, find_drops
+from nextscale.assets.home.locate import Locator, all_places, describe, find_drops
 from nextscale.assets.home.pinned_listings import share_listings
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
-from nextscale.assets.partitions import Drops
+from nextscale.assets.partitions import Drops, partition_keys
 from nextscale.assets.planner.plan import StageResult, materialize_stale
+from nextscale.assets.planner.run_graph import group_by_partitioning
 from nextscale.assets.selection import select as selected
-from nextscale.infra.errors import StoppedError, UserError
+from nextscale.infra.errors import StoppedError, UserError, one_line
 from nextscale.infra.system.terminal_text import printable
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.variants_section import BASELINE
@@ -44,7 +45,7 @@ from nextscale.pipelines.api.first_samples import (
 from nextscale.pipelines.api.launch_label import LaunchLabel
 from nextscale.pipelines.api.result_lines import done_line
 from nextscale.pipelines.api.suggested_commands import command
-from nextscale.pipelines.api.views import make_view
+from nextscale.pipelines.api.views import View, make_view
 from nextscale.pipelines.workspace.correction_warnings import read_correction_warnings
 from nextscale.pipelines.workspace.home import Workspace, resume
 from nextscale.pipelines.workspace.variants import Run, runs_of
@@ -235,9 +236,14 @@ def _build(
     named = [one.key for one in selected(assets, select.replace("+", ""))] if select else []
     results: list[StageResult] = []
     workspace.remember_outputs()
-    with make_view() as view, workspace.open_instance() as instance:
+    with make_view() as view, workspace.open_instance() as instance, ExitStack() as running:
+        failed: list[str] = []
         project = replace(
-            workspace.project(view.watch), rebuild=again, models_checked=True, on_result=view.finish
+            workspace.project(view.watch),
+            rebuild=again,
+            models_checked=True,
+            on_result=view.finish,
+            on_failure=partial(_show_failure, view, failed),
         )
         view.show_phase("listing the sources")
         report_drops(project, instance, needed)
@@ -268,8 +274,11 @@ def _build(
             parts = split_samples_first(chosen, first)
         warnings, locator = Warnings(project), Locator(project, drops)
         view.show_phase("preparing the next asset")
-        made = (materialize_stale(project, instance, part, drops, wanted=named) for part in parts)
-        for result in report_kept_outputs_on_failure(chain.from_iterable(made), project.home):
+        made = (
+            one for part in parts for one in materialize_stale(project, instance, part, drops, wanted=named)
+        )
+        running.callback(made.close)  # A traceback would keep the generator alive, and so its other runs.
+        for result in report_kept_outputs_on_failure(made, project.home, failed):
             # This also counts outputs that were reused without a Dagster step.
             view.position.finish(result.asset, result.partition)
             results.append(result)
@@ -283,14 +292,31 @@ def _build(
                 for line in warnings.check(locator.place(result.asset, result.partition)):
                     print(f"warning: {line}", file=sys.stderr, flush=True)
         view.show_phase("checking that no record was lost")
-        if first:  # The samples were built early, so restore the order of the asset graph.
-            order = {asset.key: number for number, asset in enumerate(chosen)}
-            results.sort(key=lambda result: order[result.asset])
+        _sort_results(
+            results, [[asset] for asset in chosen] if first else group_by_partitioning(chosen), drops
+        )
         touched = {(result.asset, result.partition) for result in results}
         places = all_places(replace(workspace.project(), listings=project.listings), drops)
         broken = broken_links(p for p in places if (p.asset.key, p.partition) in touched)
         lines = [*warnings.summary(), *read_correction_warnings(workspace, save=True)]
         return RunResult(workspace.home, workspace.recipe, results, lines, broken)
+
+
+def _show_failure(view: View, failed: list[str], asset: str, partition: str | None, error: Exception) -> None:
+    view.unwatch(asset, partition)
+    failed.append(name := describe(asset, partition))
+    reason = str(error) if isinstance(error, UserError) else one_line(error)
+    print(printable(f"{name} failed, and independent work goes on: {reason}"), file=sys.stderr, flush=True)
+
+
+def _sort_results(results: list[StageResult], groups: Sequence[list[JobAsset]], drops: Drops) -> None:
+    """Sort results into the order of the asset graph, whichever of them has finished first."""
+    order: dict[tuple[str, str | None], int] = {}
+    for group in groups:
+        for partition in partition_keys(group[0].partitioning, group[0].levels, drops[group[0].family]):
+            for asset in group:
+                order[asset.key, partition] = len(order)
+    results.sort(key=lambda result: order[result.asset, result.partition])
 
 
 def _print_notes(workspace: Workspace, warns: bool) -> None:

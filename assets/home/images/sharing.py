@@ -5,7 +5,11 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 
 from nextscale.assets.checks import DOCUMENTS
-from nextscale.assets.home.earlier_outputs import list_nearby_partitions, list_other_outputs
+from nextscale.assets.home.earlier_outputs import (
+    follows_updated_drop,
+    list_nearby_partitions,
+    list_other_outputs,
+)
 from nextscale.assets.home.history.origins import find_origin
 from nextscale.assets.home.history.recipes import recipe_id
 from nextscale.assets.home.locate import Place
@@ -58,9 +62,10 @@ def _is_first_run(place: Place, project: Project, inputs: Sequence[str]) -> bool
     own, *neighbours = (place.asset.folder(project.home, one, "") for one in list_nearby_partitions(place, 1))
     if place.asset.corrects or list_other_outputs(own, place):
         return False
-    # An update can push records into a new last drop. The drop before it has then been rebuilt.
     before = list_other_outputs(neighbours[0], place) if neighbours else []
-    if len(before) > 1 or any(not tar.sha256 for one in before for tar in _list_tars(project, one)):
+    if follows_updated_drop(place, project) or any(
+        not tar.sha256 for one in before for tar in _list_tars(project, one)
+    ):
         return False
     origins = (find_origin(project, one) for one in inputs[:1])
     return all(one and one.recipe == recipe_id(project.recipe) for one in origins)

@@ -5,6 +5,8 @@ must be loaded first. Progress is recorded in the receipts and not in Ray, so a 
 units that have no receipt. A unit streams its own records, so a run holds at most one unit per worker in
 memory.
 
+A job borrows its workers from `worker_pool.py`, which passes them on from one drop to the next.
+
 A stage with a single unit does not start a local Ray, and runs in one child process instead.
 
 Ray Data could do the same work, but its workers idle between short units.
@@ -14,10 +16,11 @@ from __future__ import annotations
 
 import gc
 import inspect
+import math
 import os
 import threading
 import traceback
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
@@ -35,8 +38,14 @@ from nextscale.infra.launching.local_ray import capacity, ensure_ray, own_ray
 from nextscale.infra.outputs.manifest import Output, Receipt
 from nextscale.infra.preflight import require_version
 from nextscale.infra.reporter import Reporter
+from nextscale.infra.system.turns import raise_if_canceled, waiting
+from nextscale.jobs.common.runtime.loaded_models import switch_stage
+from nextscale.jobs.common.runtime.pool_access import call_pool, release_idle_actors
 from nextscale.jobs.common.runtime.single_worker import LoneWorker, WorkerDiedError
 from nextscale.jobs.common.runtime.unit_progress import JobCounter, tracking_unit
+from nextscale.jobs.common.runtime.worker_pool import IDLE_SECONDS as IDLE_SECONDS
+from nextscale.jobs.common.runtime.worker_pool import MOST_IDLE as MOST_IDLE
+from nextscale.jobs.common.runtime.worker_pool import Demand, Shape, WorkerPool
 
 P = TypeVar("P")
 
@@ -51,14 +60,8 @@ TRIES_IF_COUNTED = 10_000
 The limit is very high, because such a unit needs many restarts to isolate the records that crash workers.
 """
 
-IDLE_SECONDS = 300.0
-"""The number of seconds that idle local workers wait for the next stage before they exit to free memory."""
-
-MOST_IDLE = 8
-"""The maximum number of idle actors that are kept for the next stage.
-
-Their imported modules take memory, which a training on a large machine may need.
-"""
+_POLL_SECONDS = 0.25
+"""The longest time between two of a job's calls to the worker pool."""
 
 
 @dataclass(frozen=True)
@@ -100,14 +103,6 @@ _DEATHS = (
 )
 _Outcome = _Success | UserError | _Failure
 _Outcomes = Generator[tuple[Unit[Any], _Outcome], None, None]
-
-
-@dataclass(frozen=True)
-class _Worker:
-    """A handle on a Ray task slot or actor. `submit` starts a unit and returns a reference to its outcome."""
-
-    submit: Callable[[Unit[Any]], Any]
-    release: Callable[[], None]
 
 
 def run_units(
@@ -186,14 +181,14 @@ def _outcomes(
             ),
         )
         return
-    _IDLE.take(_LONE)  # Dropping the idle child process ends it. Ray's workers do the rest of this run.
+    _IDLE.take()  # Dropping the idle child process ends it. Ray's workers do the rest of this run.
     yield from _run_on_ray(output, pending, work, resources, arguments, tries, worker_bytes)
 
 
 def _start_ahead(module: str) -> None:
     """Start the worker process of a single-unit stage early, to import `module` in the background."""
     if not _needs_ray(ALL_CORES):
-        _IDLE.keep(_LONE, [_IDLE.take(_LONE) or LoneWorker(module)])
+        _IDLE.keep(_IDLE.take() or LoneWorker(module))
 
 
 def _needs_ray(resources: Resources) -> bool:
@@ -218,16 +213,15 @@ def _run_without_ray(call: bytes, unit: Unit[Any], tries: int) -> _Outcome:
             # A worker is only reused after a success, because a failure may have broken it.
             if isinstance(outcome, _Success):
                 ending.pop_all()
-                _IDLE.keep(_LONE, [worker])
+                _IDLE.keep(worker)
             return outcome
     raise _make_death_error(unit, f"{tries} times", "this machine")
 
 
 def _lone_worker() -> LoneWorker:
     """Return the idle child process if it is still alive, or else start a new one."""
-    waiting: LoneWorker | None = _IDLE.take(_LONE)
-    if waiting and waiting.why_dead() is None:
-        return waiting
+    if (idle := _IDLE.take()) and idle.why_dead() is None:
+        return idle
     if (printed := (worker := LoneWorker()).why_dead()) is not None:
         raise RuntimeError(f"a worker cannot start\n{printed}")
     return worker
@@ -246,86 +240,95 @@ def _run_on_ray(
     ensure_ray()
     if resources.gpus is None:
         resources = resources.model_copy(update={"gpus": min(1.0, ray.cluster_resources().get("GPU", 0))})
-    workers = min(resources.workers or _default_workers(resources), len(pending))
-    options: dict[str, Any] = {"num_gpus": resources.gpus} if resources.gpus else {"num_cpus": 1}
-    if worker_bytes and not (resources.gpus or resources.workers):
+    is_class = inspect.isclass(work)
+    demand = _describe_demand(resources, is_class, worker_bytes)
+    shared = ray.put((output, work, arguments) if is_class else work)
+    task = ray.remote(_do).options(max_retries=tries - 1, **demand.shape.options)
+
+    def submit(actor: Any, unit: Unit[Any]) -> Any:
+        if actor is None:  # Tasks can reuse Ray's existing processes.
+            return task.remote(unit, output, shared)
+        return actor.do.options(max_task_retries=tries - 1).remote(unit, shared, demand.job, demand.stage)
+
+    has_failed = True
+    with waiting():
+        try:
+            yield from _schedule(pending, demand, submit)
+            has_failed = False
+        finally:
+            call_pool(WorkerPool.leave, demand.job, has_failed)
+
+
+def _describe_demand(resources: Resources, is_class: bool, worker_bytes: int) -> Demand:
+    """Return the kind and the number of the workers that a stage may use on the connected Ray."""
+    gpus, limit = resources.gpus or 0, resources.workers or _default_workers(resources)
+    room = workers_on(int(capacity("GPU")), gpus) if gpus else max(1, int(capacity("CPU")))
+    shape = Shape(_StageActor if is_class else None, cpus=0 if gpus else 1, gpus=gpus)
+    if worker_bytes and not (gpus or resources.workers):
         nodes = [node["Resources"] for node in ray.nodes() if node["Alive"]]
-        share, options["memory"] = _fit_workers_to_memory(nodes, worker_bytes)
-        workers = min(workers, max(1, round(share * capacity("CPU"))))
-    if not inspect.isclass(work):  # Tasks can reuse Ray's existing processes.
-        task, shared = ray.remote(_do).options(max_retries=tries - 1, **options), ray.put(work)
-        worker = _Worker(lambda unit: task.remote(unit, output, shared), lambda: None)
-        yield from _schedule(pending, [worker] * workers, {})
-        return
-    job = ray.put((output, work, arguments))
+        share, memory = _fit_workers_to_memory(nodes, worker_bytes)
+        shape, limit = shape._replace(memory=memory), min(limit, max(1, round(share * room)))
+    if gpus or not (is_class and own_ray()):
+        return Demand(shape, resources.stage, limit, room)
     # Starting an actor and importing torch takes longer than many small stages. On our own local Ray, nobody
     # else needs the cores, so actors reserve none and can stay alive for the next stage.
-    session = None if resources.gpus else own_ray()
-    if session:
-        workers, options = min(workers, _default_workers(resources)), {"num_cpus": 0}
-    # Without `max_task_retries`, an actor would fail the calls that arrive while it restarts.
-    new = ray.remote(_StageActor).options(max_restarts=-1, max_task_retries=TRIES - 1, **options)
-    actors = [_IDLE.take(session) or new.remote() for _ in range(workers)]
-
-    def worker_of(actor: Any) -> _Worker:
-        do = actor.do.options(max_task_retries=tries - 1)
-        release = actor.unload.remote if session else partial(ray.kill, actor)
-        return _Worker(lambda unit: do.remote(unit, job), release)
-
-    starting = {one.unload.remote(): worker_of(one) for one in actors}
-    try:
-        yield from _schedule(pending, [], starting)
-        if session:  # Actors are only reused after a success, because a failure may leave one busy or broken.
-            for one in actors:
-                one.unload.remote()
-            _IDLE.keep(session, actors)
-            actors = []
-    finally:
-        for one in actors:
-            ray.kill(one)
+    limit = min(limit, room)
+    fraction = min(1 / limit, worker_bytes / ray.cluster_resources().get("memory", math.inf))
+    return Demand(Shape(_StageActor), resources.stage, limit, room, fraction)
 
 
-def _schedule(pending: Sequence[Unit[Any]], free: list[_Worker], starting: dict[Any, _Worker]) -> _Outcomes:
-    """Assign units to idle Ray workers, and yield each unit with its receipt or error when it finishes.
-
-    Workers that are no longer needed are released at once, because a restarting worker may need their
-    resources.
+def _schedule(
+    pending: Sequence[Unit[Any]], demand: Demand, submit: Callable[[Any, Unit[Any]], Any]
+) -> _Outcomes:
+    """Start units on the workers that the pool lends, and yield each with its receipt or error.
 
     Args:
         pending: the units, in the order in which they should start.
-        free: the idle workers.
-        starting: the workers that are not ready yet, each keyed by a Ray reference that resolves when it is
-            ready. This way, no unit waits for an actor that has no core yet.
+        submit: a function that starts a unit on a worker, and returns a reference to its outcome.
 
     Raises:
         UserError: workers keep dying on a unit.
         RuntimeError: a worker or a unit cannot start.
     """
-    waiting = deque(pending)
-    running: dict[Any, tuple[Unit[Any], _Worker]] = {}
+    queued, revoked = deque(pending), Counter[str]()
+    running: dict[Any, tuple[Unit[Any], str]] = {}
+    finished: list[Any] = []
+    spare: list[str] = []
     try:
-        while waiting or running:
-            while waiting and free:
-                unit, worker = waiting.popleft(), free.pop()
-                running[worker.submit(unit)] = (unit, worker)
-            if not waiting:
-                for worker in (*free, *starting.values()):
-                    worker.release()
-                free, starting = [], {}
-            (finished,), _ = ray.wait([*running, *starting])
-            if finished in starting:
-                try:
-                    ray.get(finished)
-                except ray.exceptions.RayError as error:
-                    raise RuntimeError(f"a worker cannot start\n{error}") from error
-                free.append(starting.pop(finished))
-            else:
-                unit, worker = running.pop(finished)
-                free.append(worker)
-                yield unit, _fetch(finished, unit)
+        while queued or running:
+            raise_if_canceled()
+            left, timeout = len(queued) + len(running), 0 if running else _POLL_SECONDS
+            lease = call_pool(WorkerPool.exchange, demand, left, spare, timeout)
+            if lease.error:
+                raise RuntimeError(f"a worker cannot start\n{lease.error}")
+            for reference in finished:
+                unit, name = running.pop(reference)
+                # The pool ends the workers of a process that was suspended, which is not the unit's fault.
+                if name not in lease.workers and revoked[unit.name] < TRIES and _has_died(reference):
+                    revoked[unit.name] += 1
+                    queued.appendleft(unit)
+                else:
+                    yield unit, _fetch(reference, unit)
+            busy = {name for _, name in running.values()}
+            spare = [name for name in lease.workers if name not in busy]
+            while queued and spare and not lease.is_paused:
+                unit, name = queued.popleft(), spare.pop(0)
+                running[submit(lease.workers[name], unit)] = (unit, name)
+            finished = []
+            if running and ray.wait(list(running), timeout=0 if spare else _POLL_SECONDS)[0]:
+                finished = ray.wait(list(running), num_returns=len(running), timeout=0)[0]
     finally:
-        for left in running:
-            ray.cancel(left)
+        for reference in running:
+            ray.cancel(reference)
+
+
+def _has_died(finished: Any) -> bool:
+    """Return whether a unit has ended without an outcome."""
+    try:
+        ray.get(finished)
+    except ray.exceptions.RayError:
+        return True
+    return False
 
 
 def _fetch(finished: Any, unit: Unit[Any]) -> _Outcome:
@@ -380,13 +383,23 @@ class _StageActor:
 
     def __init__(self) -> None:
         self._work: Callable[[Unit[Any]], Receipt] | None = None
+        self._job_name = ""
 
-    def do(self, unit: Unit[Any], job: tuple[Output, Callable[..., Any], tuple[Any, ...]]) -> _Outcome:
+    def do(
+        self,
+        unit: Unit[Any],
+        job: tuple[Output, Callable[..., Any], tuple[Any, ...]],
+        job_name: str = "",
+        stage: str | None = None,
+    ) -> _Outcome:
         """Run one unit, building the work object first if necessary.
 
         Every call includes the job, because a restarted actor has lost its state.
         """
         output, factory, arguments = job
+        if job_name != self._job_name:
+            self.unload(stage)
+            self._job_name = job_name
 
         # The object is built inside `_do`, so that a failure to load is returned like any other error.
         def work(unit: Unit[Any]) -> Receipt:
@@ -396,58 +409,45 @@ class _StageActor:
 
         return _do(unit, output, work)
 
-    def unload(self) -> None:
-        """Free the object that processes this actor's units, and so any model that the object has loaded.
-
-        Every stage also calls this first, to find out when the actor is ready.
-        """
-        if self._work is not None:
-            self._work = None
+    def unload(self, stage: str | None = None) -> None:
+        """Free the object that processes this actor's units, and all models but those of `stage`."""
+        had_work, self._work, self._job_name = self._work is not None, None, ""
+        if switch_stage(stage) or had_work:
             gc.collect()
-            # The objects that remain belong to imported modules. Scanning them after every stage is slow.
-            gc.freeze()
+            if stage is None:
+                # The objects that remain belong to imported modules. Scanning them after every stage is slow.
+                gc.freeze()
             release_freed_memory()
 
 
-class _IdlePool:
-    """A pool of idle workers between stages: actors keyed by their Ray session, or a child process.
-
-    A worker exits when the last reference to it is dropped.
-    """
+class _IdleProcess:
+    """The child process that waits between two stages. It exits when the last reference to it is dropped."""
 
     def __init__(self) -> None:
-        self._actors: dict[str | None, list[Any]] = {}
+        self._worker: LoneWorker | None = None
         self._timer: threading.Timer | None = None
 
-    def keep(self, session: str, actors: Sequence[Any]) -> None:
-        """Add workers to the pool, which keeps up to `MOST_IDLE` per session for `IDLE_SECONDS`."""
+    def keep(self, worker: LoneWorker) -> None:
+        """Keep a worker for `IDLE_SECONDS`."""
         if self._timer:
             self._timer.cancel()
-        self._actors[session] = [*self._actors.get(session, []), *actors][-MOST_IDLE:]
-        self._timer = threading.Timer(IDLE_SECONDS, self.clear)
+        self._worker, self._timer = worker, threading.Timer(IDLE_SECONDS, self.take)
         self._timer.daemon = True
         self._timer.start()
 
-    def clear(self) -> None:
-        """Drop all idle workers."""
-        self._actors.clear()
-
-    def take(self, session: str | None) -> Any | None:
-        """Remove an idle worker of this session from the pool and return it, or None if there is none."""
-        try:
-            return self._actors[session].pop()
-        except LookupError:
-            return None
+    def take(self) -> LoneWorker | None:
+        """Hand over the idle worker, or return None if there is none."""
+        worker, self._worker = self._worker, None
+        return worker
 
 
-_IDLE = _IdlePool()
-_LONE = "without Ray"
-"""The key of the child process in the pool of idle workers, in place of a Ray session."""
+_IDLE = _IdleProcess()
 
 
 def release_idle_workers() -> None:
     """End the workers that wait for the next stage, to free their memory for a long job in this process."""
-    _IDLE.clear()
+    _IDLE.take()
+    release_idle_actors()
 
 
 def _default_workers(resources: Resources) -> int:

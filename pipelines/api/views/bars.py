@@ -8,6 +8,7 @@
 from __future__ import annotations
 
 import time
+from collections import Counter
 from collections.abc import Iterator
 from contextlib import ExitStack
 from typing import TYPE_CHECKING, Self
@@ -117,14 +118,18 @@ class _LiveLines(Progress):
         self.console.print(Text(line, style))
 
     def get_renderables(self) -> Iterator[Text]:
-        tasks = self.tasks
-        for task in tasks:
+        # An area that is taller than the terminal could not be redrawn.
+        tasks, most = self.tasks, max(1, (self.console.height - 1) // 3)
+        for task in tasks[:most]:
             progress: ProgressSnapshot = task.fields["job"].snapshot()
             yield self._render_heading(task.description, task.fields["place"], progress.seconds)
             if progress.total is not None:
                 yield self._render_bar(progress)
             if metrics := progress.describe_metrics():
                 yield self._crop(Text("  " + printable("  ".join(metrics)), "cyan"))
+        if others := Counter(task.description.partition(" [")[0] for task in tasks[most:]):
+            counts = ", ".join(f"{name} {count}" for name, count in others.items())
+            yield self._crop(Text(printable(f"  and {others.total()} more: {counts}"), "dim"))
         if self.phase and not tasks:
             yield self._render_heading(self.phase, "", time.monotonic() - self.phase_started)
 

@@ -17,6 +17,7 @@ class RunPosition:
     def __init__(self) -> None:
         self._total = 0
         self._pending: set[OutputKey] = set()
+        self._started: dict[OutputKey, int] = {}
 
     def expect(self, total: int, pending: Iterable[OutputKey]) -> None:
         """Set the total number of outputs in the run, and the outputs that are not finished yet."""
@@ -25,9 +26,11 @@ class RunPosition:
     def finish(self, asset: str, partition: str | None) -> None:
         """Count an output as finished."""
         self._pending.discard((asset, partition))
+        self._started.pop((asset, partition), None)
 
     def describe(self, asset: str, partition: str | None) -> str:
         """Return a label such as "asset 12 of 61" for a starting output, or "" if it is not pending."""
         if (asset, partition) not in self._pending:
             return ""
-        return f"asset {self._total - len(self._pending) + 1:,} of {self._total:,}"
+        number = self._total - len(self._pending) + len(self._started) + 1
+        return f"asset {self._started.setdefault((asset, partition), number):,} of {self._total:,}"

@@ -34,10 +34,10 @@ def _without_ray(monkeypatch, forked_python):
 
     monkeypatch.setattr(ray, "is_initialized", lambda: False)
     monkeypatch.setattr(units, "ensure_ray", refuse)
-    monkeypatch.setattr(units, "_IDLE", units._IdlePool())
+    monkeypatch.setattr(units, "_IDLE", units._IdleProcess())
     monkeypatch.delenv("RAY_ADDRESS", raising=False)
     yield
-    units._IDLE.take(units._LONE)
+    units._IDLE.take()
 
 
 def tell_process(unit):

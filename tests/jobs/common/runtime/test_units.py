@@ -23,6 +23,7 @@ from nextscale.infra.launching.launch import InProcessLauncher
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import Output, Receipt
 from nextscale.infra.reporter import SilentReporter
+from nextscale.jobs.common.runtime.pool_access import release_idle_actors
 from nextscale.jobs.common.runtime.units import TRIES, TRIES_IF_COUNTED, Unit, run_units, workers_on
 
 # Workers cannot import test modules by name.
@@ -153,13 +154,13 @@ def test_the_actors_of_a_failed_stage_end(tmp_path: Path) -> None:
 
 
 def test_actors_do_not_wait_for_ever(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("nextscale.jobs.common.runtime.units.IDLE_SECONDS", 0.0)
+    monkeypatch.setattr("nextscale.jobs.common.runtime.worker_pool.IDLE_SECONDS", 0.0)
     (process,) = stage(tmp_path, "first", 1)
     wait_for_exit([process], "the actor")
 
 
 def test_only_a_few_actors_wait(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("nextscale.jobs.common.runtime.units.MOST_IDLE", 1)
+    monkeypatch.setattr("nextscale.jobs.common.runtime.worker_pool.MOST_IDLE", 1)
     stage(tmp_path, "first", 1, 1, workers=2)
     wait_until(lambda: living_actors() == 1, "all idle actors but one to end")
 
@@ -171,14 +172,18 @@ def test_no_more_actors_work_than_there_are_cores(tmp_path: Path) -> None:
 
 
 @pytest.fixture
-def shared_ray(monkeypatch: pytest.MonkeyPatch) -> None:
+def shared_ray(monkeypatch: pytest.MonkeyPatch):
     """As if another process had started Ray, such as on a cluster."""
     monkeypatch.setattr("nextscale.infra.launching.local_ray._STARTED", set())
+    yield
+    release_idle_actors()
 
 
 @pytest.mark.usefixtures("shared_ray")
-def test_on_a_shared_ray_actors_end_with_their_stage(tmp_path: Path) -> None:
+def test_on_a_shared_ray_actors_serve_the_next_stage_until_they_are_released(tmp_path: Path) -> None:
     (process,) = stage(tmp_path, "first", 1)
+    assert stage(tmp_path, "second", 1) == {process}
+    release_idle_actors(keep_processes=True)
     wait_for_exit([process], "the actor")
 
 

@@ -1,0 +1,53 @@
+"""This module finds the outputs that a step waits for if its drop has started before the drops ahead of it.
+
+Dagster cannot order the runs of dynamic partitions, but the search for duplicates reads all earlier drops.
+Waiting alone could deadlock, because the earlier drop's run may be queued behind the waiting runs. The step
+therefore builds any missing output that no other process is building. The queued run later reuses it.
+"""
+
+from __future__ import annotations
+
+import dagster as dg
+
+from nextscale.assets.graph import job_assets
+from nextscale.assets.home.locate import Locator, Place
+from nextscale.assets.partitions import Drops
+from nextscale.assets.selection import select
+
+_UNFINISHED = [dg.DagsterRunStatus.QUEUED, dg.DagsterRunStatus.STARTING, dg.DagsterRunStatus.STARTED]
+
+
+def find_awaited_output(
+    key: str, drop: str, locator: Locator, drops: Drops, context: dg.AssetExecutionContext
+) -> Place | None:
+    """Return the first unfinished output of an earlier drop that the asset `key` needs for `drop`.
+
+    Returns:
+        None if there is no such output, or if neither the step's backfill nor another run is to build it.
+    """
+    if locator.find(key, drop):
+        return None
+    upstream = select(job_assets(locator.project.recipe), f"+{key}")
+    names = drops[family := upstream[-1].family]
+    keys = [one.key for one in upstream if one.partitioning == "drop" and one.family == family]
+    for earlier in names[: names.index(drop)]:
+        for place in (locator.find(one, earlier) for one in keys):
+            if place and not place.manifest:
+                asset_key = locator.project.namespace.key(place.asset.key)
+                return place if _is_requested(asset_key, earlier, context) else None
+    return None
+
+
+def _is_requested(key: dg.AssetKey, drop: str, context: dg.AssetExecutionContext) -> bool:
+    name = context.run.tags.get("dagster/backfill")
+    if backfill := context.instance.get_backfill(name) if name else None:
+        if data := backfill.asset_backfill_data:
+            if drop in data.target_subset.partitions_subsets_by_asset_key.get(key, ()):
+                return True
+        elif drop in (backfill.partition_names or ()):
+            return key in context.job_def.asset_layer.selected_asset_keys
+    runs = context.instance.get_runs(dg.RunsFilter(statuses=_UNFINISHED, tags={"dagster/partition": drop}))
+    return any(
+        key in run.asset_selection if run.asset_selection else run.job_name == context.job_name
+        for run in runs
+    )

@@ -1,0 +1,71 @@
+"""This module decides how many Dagster runs one command executes at the same time.
+
+The number does not limit the workers. It only has to be large enough to keep them busy, and small enough for
+the memory of the machine on which the jobs plan their units and collect their results.
+"""
+
+from __future__ import annotations
+
+import os
+
+from nextscale.assets.home.project import Project
+from nextscale.infra.errors import UserError
+from nextscale.infra.hardware.machines import count_cores, read_memory_gib
+from nextscale.infra.launching.launch import RayJobsLauncher
+from nextscale.infra.launching.local_ray import capacity, ensure_ray
+
+VARIABLE = "NEXTSCALE_MAX_RUNS"
+
+MAX_RUNS = 64
+"""The largest default. With 64 shards in a drop, this many runs keep 4,096 workers busy."""
+
+_GIB_PER_LOCAL_RUN = 6
+"""The memory of a run together with its workers."""
+
+_GIB_PER_THREAD, _GIB_PER_RAY_JOB = 1, 2
+
+
+def uses_cluster(project: Project) -> bool:
+    """Return whether a project's jobs run on a Ray cluster that several processes can share."""
+    return project.recipe.launcher == "ray_jobs" or bool(os.environ.get("RAY_ADDRESS"))
+
+
+def read_max_runs() -> int | None:
+    """Return the value of NEXTSCALE_MAX_RUNS, or None if it is not set.
+
+    Raises:
+        UserError: the value is not a whole number from 1 to 200.
+    """
+    if not (text := os.environ.get(VARIABLE, "").strip()):
+        return None
+    if not (text.isdecimal() and len(text) <= 3 and 1 <= int(text) <= 200):
+        raise UserError(
+            f"{text[:40]!r} is not a whole number from 1 to 200", VARIABLE, "Correct it, or unset it"
+        )
+    return int(text)
+
+
+def is_concurrent(project: Project) -> bool:
+    """Return whether runs may overlap. Unlike `count_run_slots`, this never contacts a cluster."""
+    return (uses_cluster(project) and not read_max_runs()) or count_run_slots(project) > 1
+
+
+def count_run_slots(project: Project) -> int:
+    """Return the maximum number of runs at a time.
+
+    A cluster gets more runs than it has cores, so that the next drop is waiting when a worker becomes free.
+    """
+    if given := read_max_runs():
+        return given
+    if isinstance(launcher := project.launcher, RayJobsLauncher):
+        cluster = launcher.inspect_cluster(project.home)
+        heads = [node.machine.gib for node in cluster.nodes if node.is_head and node.machine]
+        limits = [2 * cluster.cpus, *(gib / _GIB_PER_RAY_JOB for gib in heads)]
+    elif uses_cluster(project):
+        ensure_ray()
+        limits = [2 * capacity("CPU"), read_memory_gib() / _GIB_PER_THREAD]
+    elif (pairs := count_cores() // 2) > 1:
+        limits = [pairs, read_memory_gib() / _GIB_PER_LOCAL_RUN]
+    else:
+        return 1
+    return max(1, int(min(MAX_RUNS, *limits)))
