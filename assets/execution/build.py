@@ -44,6 +44,7 @@ from nextscale.assets.execution.plugin_check import check_plugins_of, require_tr
 from nextscale.assets.execution.pools import pool_of
 from nextscale.assets.execution.reporter import DagsterReporter
 from nextscale.assets.execution.request_limits import lock_services
+from nextscale.assets.execution.run_slots import decides_on_worker
 from nextscale.assets.execution.sources import pin_listings_of_run, raw_assets
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home import running_jobs
@@ -76,8 +77,9 @@ from nextscale.assets.stage_result import StageResult
 from nextscale.infra.config.settings import dagster_home
 from nextscale.infra.errors import StoppedError, UserError
 from nextscale.infra.files import storage
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import Job, JobSpec
 from nextscale.infra.launching.launch import submission_id
+from nextscale.infra.launching.on_worker import run_on_worker
 from nextscale.infra.outputs.manifest import Manifest, digest, find_manifest
 from nextscale.infra.plugins.archive import archive_plugins
 from nextscale.infra.plugins.settings import plugins_in
@@ -338,7 +340,8 @@ def _build_output(
     job, spec = _prepare_job(place, project, context, report)
     retire_legacy_outputs(project, asset.key)
     context.log.info(f"{describe(asset.key, place.partition)} into {place.folder}")
-    return _launch_job(job, spec, project, context.instance, report)
+    launch = run_on_worker if decides_on_worker(place, project) else project.launcher.run
+    return _launch_job(partial(launch, job), spec, project, context.instance, report)
 
 
 def _check_remaining_steps(
@@ -423,7 +426,7 @@ def _lock_output(
 
 
 def _launch_job(
-    job: str, spec: JobSpec[Any], project: Project, instance: dg.DagsterInstance, report: DagsterReporter
+    launch: Job, spec: JobSpec[Any], project: Project, instance: dg.DagsterInstance, report: DagsterReporter
 ) -> tuple[Manifest, bool]:
     """Run a job, or wait for a process that is already running it, and then close the reporter.
 
@@ -438,6 +441,6 @@ def _launch_job(
             if made := find_manifest(spec.output):
                 return made, True
             with lock_services(spec, _locate_locks(project, instance), report.log):
-                return project.launcher.run(job, spec, report), False
+                return launch(spec, report), False
     finally:
         report.close()

@@ -17,7 +17,7 @@ from pydantic import BaseModel
 from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.manifest import digest
 from nextscale.infra.system.alive import in_turn
-from nextscale.jobs.common.vlm.settings import InClusterVllm, OpenAiEndpoint
+from nextscale.jobs.common.vlm.settings import OpenAiEndpoint
 
 
 @contextmanager
@@ -35,8 +35,6 @@ def lock_services(spec: JobSpec[Any], folder: Path, log: Callable[[str], None]) 
 def _iter_servers(settings: BaseModel) -> Iterator[str]:
     if isinstance(settings, OpenAiEndpoint):
         yield urlsplit(settings.base_url).netloc.rpartition("@")[2]
-    elif isinstance(settings, InClusterVllm) and settings.command is None:
-        yield "the vLLM engines"
     for _, section in settings:
         if isinstance(section, BaseModel):
             yield from _iter_servers(section)

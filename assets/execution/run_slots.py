@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import os
 
+from nextscale.assets.home.locate import Place
 from nextscale.assets.home.project import Project
 from nextscale.infra.errors import UserError
 from nextscale.infra.hardware.machines import count_cores, read_memory_gib
@@ -18,6 +19,9 @@ VARIABLE = "NEXTSCALE_MAX_RUNS"
 
 MAX_RUNS = 64
 """The largest default. With 64 shards in a drop, this many runs keep 4,096 workers busy."""
+
+MIN_RECORDS_ON_WORKER = 10_000
+"""The size of a drop from which filtering it takes longer than starting a worker for that."""
 
 _GIB_PER_LOCAL_RUN = 6
 """The memory of a run together with its workers."""
@@ -69,3 +73,18 @@ def count_run_slots(project: Project) -> int:
     else:
         return 1
     return max(1, int(min(MAX_RUNS, *limits)))
+
+
+def decides_on_worker(place: Place, project: Project) -> bool:
+    """Return whether a job that filters a drop moves from this process to one of the cluster's workers.
+
+    The runs of one process take turns, so they would filter one drop at a time.
+    """
+    asset = place.asset
+    if not (asset.only_decides and place.partition and uses_cluster(project)):
+        return False
+    # The index of earlier drops is on this machine's disk, and a Ray job has its own process.
+    if asset.earlier_drops or project.recipe.launcher != "in_process":
+        return False
+    manifests = map(project.find_manifest, place.upstream[asset.inputs[0]])
+    return sum(one.counts.total for one in manifests if one) >= MIN_RECORDS_ON_WORKER

@@ -62,8 +62,11 @@ Lost workers take a while to release their resources, and lost nodes may come ba
 _ENDED_BY_RAY = "running low on memory"
 """The text in an actor's cause of death which shows that Ray's memory monitor killed the actor."""
 
-_POLLS_TO_SEE_ROOM, _POLLS_BETWEEN_PAUSES = 10, 1200
 _POLL_SECONDS = 0.2
+_POLLS_TO_SEE_ROOM = 25
+"""The number of polls within which Ray shows the resources that paused data jobs have freed."""
+_POLLS_BETWEEN_PAUSES = 9000
+"""The number of polls after which a waiting training pauses the data jobs again: half an hour."""
 _RECENT_POLLS = 600
 """The number of polls during which a kernel OOM kill is taken as the cause of a worker's death.
 

@@ -46,7 +46,7 @@ PAPER_GPUS, PAPER_SPEED = 1024, 2517.4
 CORES_PER_GPU = 12
 ASSUMED_IMAGES = 100_000
 """The number of images that a plan assumes if a shipped recipe is given no image folder."""
-SUMMED = ("cpu_hours", "gpu_hours", "bytes", "seconds", "money")
+SUMMED = ("cpu_hours", "gpu_hours", "bytes", "seconds", "money", "serial_seconds")
 _ENABLED_BY: dict[str, str] = {spec.name: spec.enabled_by for spec in FAMILY_SPECS}
 
 
@@ -73,8 +73,8 @@ def plan(
         int,
         typer.Option(
             min=1,
-            help="Number of drops (data partitions) processed at once. This is 1 for `nextscale run`, "
-            "and the limit of the concurrency pools for a Dagster backfill.",
+            help="Number of drops (data partitions) processed at once. On a cluster, "
+            "`nextscale run` processes up to 64, or NEXTSCALE_MAX_RUNS.",
         ),
     ] = 1,
     tflops: Annotated[
@@ -153,7 +153,9 @@ def plan(
     if monthly := total["bytes"] / 1e12 * storage_price:
         print(f"storage: {monthly:,.2f} more per month")
     if runs == 1 and any(work.jobs >= 10 and 2 * work.workers <= cluster.cpus for work in works):
-        print("One drop at a time leaves most of this cluster idle: see --runs, or raise `drop_shards`.")
+        print("This is for one drop at a time. On a cluster, `nextscale run` takes up to 64: add --runs 64.")
+    if runs > 1:
+        _print_serial_work(rows)
     _print_basis(rows, cluster, rates, tflops is None)
     for line in (*workspace.fit_note.splitlines(), *workspace.notes):
         print(line)
@@ -394,6 +396,14 @@ def _print_tables(
         total = {name: sum(run[name] for run in runs) for name in SUMMED}
         _print_table("run", {f"{run['variant']}, seed {run['seed']}": run for run in runs}, total, gpu_title)
     return total
+
+
+def _print_serial_work(rows: Sequence[Estimate]) -> None:
+    longest = sorted(rows, key=lambda row: -row.serial_seconds)[:3]
+    parts = ", ".join(f"{row.asset} {_time(row.serial_seconds)}" for row in longest)
+    print(
+        f"serial work, which more machines do not shorten: {_time(_total(rows)['serial_seconds'])} ({parts})"
+    )
 
 
 def _print_basis(rows: Sequence[Estimate], cluster: Cluster, rates: Rates, assumed: bool) -> None:

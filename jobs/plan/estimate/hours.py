@@ -21,6 +21,8 @@ _THREADS_GAIN = 0.65
 """The assumed exponent of a worker's speed-up with threads: two threads make it 1.6 times as fast."""
 CORE_SECONDS_PER_ANSWER = 5.0
 """The assumed CPU core-seconds per answer of a small vision-language model run with transformers."""
+RECORDING_SECONDS, CHECKING_SECONDS = 1.0, 2e-5
+"""The assumed seconds per job and per record for recording and checking outputs, one output at a time."""
 
 
 @dataclass(frozen=True)
@@ -50,6 +52,8 @@ class Estimate:
     seconds: float
     money: float
     note: str
+    serial_seconds: float = 0
+    """The part of `seconds` that more machines do not shorten, because one process does it."""
 
 
 def assume_tflops(card: Card | None) -> float:
@@ -98,6 +102,11 @@ def estimate(work: Work, cluster: Cluster, rates: Rates) -> Estimate:
     start = rate.start + (rates.workers_start if work.is_training and (work.workers > 1 or gpus) else 0)
     busy = max(core_seconds / cores, gpu_seconds / (gpus or 1), answering / (cluster.gpus or 1))
     cpu_hours, gpu_hours = (core_seconds + work.jobs * start) / 3600, (gpu_seconds + answering) / 3600
+    seconds = busy + start * work.jobs / at_once
+    is_one_process = (work.in_order or work.jobs <= 1) and work.workers <= 1 and not work.is_training
+    recording = work.jobs * RECORDING_SECONDS + work.records * CHECKING_SECONDS if step.by_drop else 0
+    # Other drops go on while an output is checked, so the checks limit only a stage that is faster than them.
+    seconds = max(seconds, recording) if at_once > 1 else seconds
     return Estimate(
         asset=step.key,
         records=work.records,
@@ -106,7 +115,8 @@ def estimate(work: Work, cluster: Cluster, rates: Rates) -> Estimate:
         flops=flops,
         cpu_hours=cpu_hours,
         gpu_hours=gpu_hours,
-        seconds=busy + start * work.jobs / at_once,
+        seconds=seconds,
+        serial_seconds=seconds if is_one_process else min(seconds, recording),
         money=cpu_hours * cluster.cpu_price + gpu_hours * cluster.gpu_price,
         note=note
         or ("" if step.job in rates.jobs or not work.records else "assumed: 50 records per second and core"),

@@ -23,7 +23,7 @@ from nextscale.jobs.benchmarks.suite import load_suite
 from nextscale.jobs.common.models.small_decoder import find_small_decoder
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.runtime.batch_runner import Runner
-from nextscale.jobs.common.vlm.settings import Asked
+from nextscale.jobs.common.vlm.settings import Asked, OpenAiEndpoint
 from nextscale.jobs.curate.behaviour import load_behaviour
 from nextscale.jobs.evaluate.settings import CAPTIONS, ENCODER, FID, LEAST_IMAGES, TEXT_ENCODER
 from nextscale.jobs.ingest.sources.discover import raw_asset
@@ -236,7 +236,7 @@ class _Flow:
             megapixels=handled.count * handled.megapixels,
             bytes=size + stored * found.count,
             core_seconds=seconds * found.count,
-            in_order=searches,
+            in_order=searches or _sends_requests(step),
             passes=((found.count, encoder),) if published else (),
             answers=_count_answers(step, handled.count, jobs),
             jobs=jobs,
@@ -640,6 +640,11 @@ def _duplicate_search_cost(step: Step, drop: float, has_earlier_drops: bool) -> 
     if not has_earlier_drops:
         return 0, 0
     return (1e-5, 1300) if step.settings.min_similarity is None else (2.5e-4, 1300 + 4800)
+
+
+def _sends_requests(step: Step) -> bool:
+    """Return whether a step downloads images or uses a VLM's server, so that its drops take turns."""
+    return step.job == "ingest.fetch.run" or any(isinstance(one, OpenAiEndpoint) for _, one in step.settings)
 
 
 def _count_answers(step: Step, records: float, drops: float) -> float:

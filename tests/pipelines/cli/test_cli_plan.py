@@ -95,10 +95,19 @@ def test_cores_help_until_each_shard_has_one(cpus: int, seconds: int) -> None:
     assert (found.seconds, found.money, found.gpu_hours) == pytest.approx((seconds, 3610, 0))
 
 
-@pytest.mark.parametrize(("runs", "seconds"), [(1, 3000), (10, 300), (500, 30)])
+@pytest.mark.parametrize(("runs", "seconds"), [(1, 3000), (10, 300), (500, 132)])
 def test_drops_wait_for_each_other_unless_several_run_at_once(runs: int, seconds: int) -> None:
     work = Work(STEP, records=1_600_000, jobs=100, workers=8)
     assert estimate(work, Cluster(10_000, runs=runs), RATES).seconds == pytest.approx(seconds)
+
+
+def test_more_machines_do_not_shorten_the_serial_work():
+    work = Work(replace(STEP, by_drop=True), records=1_600_000, jobs=100, workers=8)
+    small, large = (estimate(work, Cluster(cpus, runs=500), RATES) for cpus in (8, 10_000))
+    assert small.seconds > 10 * large.seconds
+    assert small.serial_seconds == large.serial_seconds == large.seconds == pytest.approx(132)
+    in_order = estimate(replace(work, in_order=True, workers=1), Cluster(10_000, runs=500), RATES)
+    assert in_order.serial_seconds == in_order.seconds == pytest.approx(17_000)
 
 
 @pytest.mark.chaos
