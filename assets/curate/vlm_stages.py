@@ -35,6 +35,6 @@ def vlm_asset_fields(
 def _resources(model: Asked) -> Resources:
     if isinstance(model, TransformersModel):
         return Resources(workers=model.workers, gpus={"auto": None, "cpu": 0.0, "cuda": 1.0}[model.device])
-    if isinstance(model, InClusterVllm) and model.command is not None:
-        return Resources(workers=model.engines, gpus=model.gpus)
+    if isinstance(model, InClusterVllm):
+        return Resources(workers=model.engines, gpus=1 if model.command is None else model.gpus)
     return Resources()

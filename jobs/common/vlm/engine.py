@@ -1,7 +1,6 @@
 """Answer questions with vLLM engines on the cluster's own GPUs, through `ray.data.llm`.
 
-All questions of one call go through one Ray dataset, so that the engines, which take minutes to load, load
-once per call. The downscaled images wait in Ray's object store, which spills to disk.
+Each worker loads one engine on its own GPU, which takes minutes, and keeps the engine for all of its units.
 """
 
 from __future__ import annotations
@@ -9,23 +8,22 @@ from __future__ import annotations
 import importlib.util
 import json
 from collections.abc import Callable, Iterable, Iterator
-from functools import partial
-from itertools import islice
+from functools import cached_property, partial
+from itertools import chain
 from typing import Any
 
-import pyarrow as pa
-import ray
-import ray.data
 from ray.data.llm import build_processor, vLLMEngineProcessorConfig
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.launching.local_ray import ensure_ray
 from nextscale.jobs.common.media.images import DecodeError
+from nextscale.jobs.common.runtime.loaded_models import keep_loaded
 from nextscale.jobs.common.vlm.answer_format import without_thoughts
 from nextscale.jobs.common.vlm.answer_monitor import AnswerMonitor
 from nextscale.jobs.common.vlm.cache import recall, store_answer
 from nextscale.jobs.common.vlm.client import sampling
 from nextscale.jobs.common.vlm.invalid_answers import CUT_OFF, THINKING
+from nextscale.jobs.common.vlm.loaded_processor import LoadedProcessor
 from nextscale.jobs.common.vlm.prompts import check_prompts
 from nextscale.jobs.common.vlm.question import A, Problem, Question, Reply
 from nextscale.jobs.common.vlm.request import Request, prepare
@@ -111,19 +109,16 @@ class EngineVlm:
 
     def ask(self, questions: Iterable[Question[A]]) -> Iterator[Reply[A]]:
         """Yield a reply to each question, in order. All questions are read before the first is answered."""
-        ensure_ray()
         ready: dict[int, Reply[A]] = {}
         asked: dict[int, Request[A]] = {}
         questions = list(questions)
         rows = self._rows(questions, ready, asked)
-        blocks = []
-        while block := list(islice(rows, self._settings.batch_size)):
-            blocks.append(ray.put(pa.Table.from_pylist(block)))
-        answers = self._run(blocks, asked) if blocks else iter(())
+        first = next(rows, None)
+        answers = self._run(chain([first], rows), asked) if first else iter(())
         for index, question in enumerate(questions):
-            while index not in ready:
-                arrived, reply = next(answers)
-                ready[arrived] = reply
+            # Asking for an answer also advances `rows`, which may put this question's reply into `ready`.
+            while index not in ready and (answer := next(answers, None)):
+                ready[answer[0]] = answer[1]
             yield ready[index]
             self._watch.see(question, ready.pop(index))
 
@@ -148,17 +143,19 @@ class EngineVlm:
             asked[index] = request
             yield {"index": index, "messages": messages, "schema": json.dumps(request.schema)}
 
-    def _run(self, blocks: list[Any], asked: dict[int, Request[A]]) -> Iterator[tuple[int, Reply[A]]]:
-        """Run vLLM on the blocks of rows, and yield (question index, reply) pairs as they arrive."""
-        ray.data.DataContext.get_current().enable_progress_bars = False
-        processor = self._build(partial(to_engine, settings=self._settings), from_engine)
-        # The steps must run even if all cores are taken. Each work unit that asks holds a core, and would
-        # otherwise wait forever.
-        stages = [processor.get_stage_by_name(name) for name in processor.list_stage_names()]
-        steps = [stage.map_batches_kwargs for stage in stages]
-        for options in (processor.preprocess_map_kwargs, processor.postprocess_map_kwargs, *steps):
-            options["num_cpus"] = 0
-        for row in processor(ray.data.from_arrow_refs(blocks)).iter_rows():
+    @cached_property
+    def _processor(self) -> LoadedProcessor:
+        """The engine with its preprocessing, which is loaded when the first uncached question is asked."""
+
+        def load() -> LoadedProcessor:
+            ensure_ray()
+            return LoadedProcessor(self._build(partial(to_engine, settings=self._settings), from_engine))
+
+        return keep_loaded(self._settings.model_dump_json(), load)
+
+    def _run(self, rows: Iterator[Row], asked: dict[int, Request[A]]) -> Iterator[tuple[int, Reply[A]]]:
+        """Run vLLM on the rows, and yield (question index, reply) pairs."""
+        for row in self._processor.process(rows):
             index = int(row["index"])
             request = asked.pop(index)
             if row.get(_ERROR):

@@ -17,6 +17,7 @@ from PIL import Image
 
 from nextscale.infra.config.inference import Inference
 from nextscale.jobs.common.media.images import DecodeError
+from nextscale.jobs.common.runtime.loaded_models import keep_loaded
 from nextscale.jobs.common.vlm.answer_monitor import AnswerMonitor
 from nextscale.jobs.common.vlm.answers import Caption
 from nextscale.jobs.common.vlm.cache import recall, store_answer
@@ -55,7 +56,8 @@ class LocalVlm:
     @cached_property
     def _model(self) -> Model:
         """The transformers model, which is loaded when the first uncached question is asked."""
-        return Model(self._settings, self._inference)
+        key = self._settings.model_dump_json(), self._inference
+        return keep_loaded(key, lambda: Model(self._settings, self._inference))
 
     def ask(self, questions: Iterable[Question[A]]) -> Iterator[Reply[A]]:
         """Yield a reply to each question, in order, with one batch of questions in memory at a time.

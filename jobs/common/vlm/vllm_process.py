@@ -18,6 +18,7 @@ from http.client import HTTPConnection, HTTPException
 from nextscale.infra.errors import UserError
 from nextscale.infra.system.processes import Child
 from nextscale.jobs.common.models.errors import blame_setting
+from nextscale.jobs.common.runtime.loaded_models import keep_loaded
 from nextscale.jobs.common.vlm.prompts import check_prompts
 from nextscale.jobs.common.vlm.question import A, Question, Reply
 from nextscale.jobs.common.vlm.server import ServerVlm
@@ -39,18 +40,14 @@ class StartedVlm:
 
     def __init__(self, settings: InClusterVllm, cache: str | None) -> None:
         check_prompts(settings.prompts)
-        with socket.create_server((_HOST, 0)) as free:
-            self._port = free.getsockname()[1]
-        # The name is unique, so another program that takes the port first is not mistaken for this server.
-        self._name = f"nextscale-{os.getpid()}-{self._port}"
-        environment = {name: value for name, value in os.environ.items() if name not in _HIDDEN_VARIABLES}
-        self._child = Child(self._command(settings), env=environment)
-        self.close = self._child.close
-        """Stop the server and wait for it to exit. This also happens when the object is garbage-collected."""
-        self._wait(settings.start_timeout)
+        key = "vLLM server", settings.command, settings.model, settings.max_model_len, settings.gpus
+        self._process = keep_loaded(key, lambda: _ServerProcess(settings))
+        self.close = self._process.close
+        """Stop the server and wait for it to exit. This also happens when nothing refers to the server."""
         endpoint = OpenAiEndpoint(
-            **settings.model_dump(include={*Asked.model_fields, "extra_body"}) | {"model": self._name},
-            base_url=f"http://{_HOST}:{self._port}/v1",
+            **settings.model_dump(include={*Asked.model_fields, "extra_body"})
+            | {"model": self._process.name},
+            base_url=f"http://{_HOST}:{self._process.port}/v1",
             api_key=None,
             concurrency=settings.batch_size,
             timeout=600,
@@ -65,8 +62,22 @@ class StartedVlm:
         """
         for reply in self._server.ask(questions):
             if reply.problem == "unreachable":
-                self._require_running()
+                self._process.require_running()
             yield reply
+
+
+class _ServerProcess:
+    """A running vLLM server, which a worker keeps from one drop to the next."""
+
+    def __init__(self, settings: InClusterVllm) -> None:
+        with socket.create_server((_HOST, 0)) as free:
+            self.port = free.getsockname()[1]
+        # The name is unique, so another program that takes the port first is not mistaken for this server.
+        self.name = f"nextscale-{os.getpid()}-{self.port}"
+        environment = {name: value for name, value in os.environ.items() if name not in _HIDDEN_VARIABLES}
+        self._child = Child(self._command(settings), env=environment)
+        self.close = self._child.close
+        self._wait(settings.start_timeout)
 
     def _command(self, settings: InClusterVllm) -> list[str]:
         with blame_setting("vlm.command", "Add the missing closing quote"):
@@ -75,8 +86,8 @@ class StartedVlm:
             folder = local_folder(settings.model)
         flags = {
             "--host": _HOST,
-            "--port": self._port,
-            "--served-model-name": self._name,
+            "--port": self.port,
+            "--served-model-name": self.name,
             "--max-model-len": settings.max_model_len,
             "--limit-mm-per-prompt": json.dumps({"image": _MAX_IMAGES}),
         }
@@ -94,7 +105,7 @@ class StartedVlm:
     def _wait(self, seconds: float) -> None:
         deadline = time.monotonic() + seconds
         while not self._is_ready():
-            self._require_running()
+            self.require_running()
             if time.monotonic() > deadline:
                 self.close()
                 what = f"the server was not ready after {seconds:g} seconds{self._child.last_words()}"
@@ -104,13 +115,13 @@ class StartedVlm:
     def _is_ready(self) -> bool:
         with (
             suppress(OSError, HTTPException),
-            closing(HTTPConnection(_HOST, self._port, timeout=5)) as server,
+            closing(HTTPConnection(_HOST, self.port, timeout=5)) as server,
         ):
             server.request("GET", "/v1/models")
-            return self._name.encode() in server.getresponse().read(1 << 16)
+            return self.name.encode() in server.getresponse().read(1 << 16)
         return False
 
-    def _require_running(self) -> None:
+    def require_running(self) -> None:
         if not self._child.is_running():
             self.close()
             what = f"the server ended ({self._child.how_ended()}){self._child.last_words()}"

@@ -14,6 +14,7 @@ from nextscale.jobs.common.formats.curated_tars import Media
 from nextscale.jobs.common.media.images import decode, decode_rgba
 from nextscale.jobs.common.media.portable import encode_png_or_jpeg
 from nextscale.jobs.common.runtime.earlier import Earlier
+from nextscale.jobs.common.runtime.loaded_models import keep_loaded
 from nextscale.jobs.curate.faces.detect import Box, Detector, detector
 from nextscale.jobs.curate.faces.settings import FaceBlur
 
@@ -44,7 +45,7 @@ def blur_documents(
     Raises:
         UserError: the detector cannot be loaded.
     """
-    detect = detector(settings) if settings else None
+    detect = keep_loaded(settings, lambda: detector(settings)) if settings else None
     for document, media in documents:
         if detect and earlier and (found := earlier.get(document.sample_id)):
             (*_, image), faces = found[0].segments, found[0].metadata.get(FACES)

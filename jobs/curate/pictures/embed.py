@@ -30,6 +30,7 @@ from nextscale.jobs.common.media.images import decode
 from nextscale.jobs.common.runtime.batch_runner import ON_CPU, Runner
 from nextscale.jobs.common.runtime.decoding import LazyImage
 from nextscale.jobs.common.runtime.earlier import Earlier, earlier_rows
+from nextscale.jobs.common.runtime.loaded_models import keep_loaded
 from nextscale.jobs.common.runtime.unit_progress import track
 from nextscale.jobs.common.runtime.units import Unit, run_units
 from nextscale.jobs.curate.catalogue import (
@@ -179,12 +180,15 @@ class EmbedWorker:
 
     @cached_property
     def _embedder(self) -> Embedder:
-        return open_embedder(self._settings.embedding, self._settings.pretrained, self._trained, self._runner)
+        arguments = self._settings.embedding, self._settings.pretrained, tuple(self._trained), self._runner
+        return keep_loaded(("embedder", *arguments), partial(open_embedder, *arguments))
 
     @cached_property
     def _predictor(self) -> LaionScorer | None:
         aesthetic = self._settings.embedding.aesthetic
-        return LaionScorer(aesthetic, self._runner) if isinstance(aesthetic, LaionAesthetic) else None
+        if not isinstance(aesthetic, LaionAesthetic):
+            return None
+        return keep_loaded((aesthetic, self._runner), partial(LaionScorer, aesthetic, self._runner))
 
 
 def _worker_bytes(settings: EmbedSettings, trained: list[str]) -> int:

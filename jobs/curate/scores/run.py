@@ -32,6 +32,7 @@ from nextscale.jobs.common.media.images import DecodeError
 from nextscale.jobs.common.runtime.ahead import Load, ahead
 from nextscale.jobs.common.runtime.decoding import decoding_threads
 from nextscale.jobs.common.runtime.earlier import Earlier, earlier_rows
+from nextscale.jobs.common.runtime.loaded_models import keep_loaded
 from nextscale.jobs.common.runtime.unit_progress import count_reused, track
 from nextscale.jobs.common.runtime.units import Unit, _require_gpus, run_units
 from nextscale.jobs.curate.catalogue import (
@@ -266,7 +267,8 @@ class Caller:
 
     @cached_property
     def _host(self) -> Host:
-        return Host(self._plugin._runnable())
+        plugin = self._plugin._runnable()
+        return keep_loaded(("plug-in", plugin.model_dump_json()), lambda: Host(plugin))
 
     @cached_property
     def _extra_parameters(self) -> list[str]:

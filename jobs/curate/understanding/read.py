@@ -27,6 +27,7 @@ from nextscale.jobs.common.formats.curated_tars import first_picture
 from nextscale.jobs.common.formats.tar_reader import CuratedTar
 from nextscale.jobs.common.runtime.decoding import AnyImage, LazyImage, prepare_ahead
 from nextscale.jobs.common.runtime.earlier import ROW_RANGES, Earlier, Row, earlier_row_ranges, key_of
+from nextscale.jobs.common.runtime.loaded_models import keep_loaded
 from nextscale.jobs.common.runtime.unit_progress import count_reused, track
 from nextscale.jobs.common.runtime.units import Unit, run_units
 from nextscale.jobs.curate.catalogue import CATALOGUE, read_parts
@@ -85,7 +86,7 @@ class Reader:
         self, output: Output, folder: str, on_gpu: bool = False, earlier: Earlier[list[Row]] | None = None
     ) -> None:
         self._output, self._folder, self._earlier = output, folder, earlier
-        self._recognise = Recogniser(on_gpu)
+        self._recognise = keep_loaded(("OCR", on_gpu), partial(Recogniser, on_gpu))
 
     def __call__(self, unit: Unit[str]) -> Receipt:
         """Run OCR on the images of one tar, and publish the results as `data/<unit>.text.parquet`."""

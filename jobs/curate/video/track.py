@@ -27,6 +27,7 @@ from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.media.encoding import encode_image
 from nextscale.jobs.common.media.videos import Frame
 from nextscale.jobs.common.runtime.earlier import ROW_RANGES, Earlier, Row, earlier_row_ranges, key_of
+from nextscale.jobs.common.runtime.loaded_models import keep_loaded
 from nextscale.jobs.common.runtime.unit_progress import count_reused, track
 from nextscale.jobs.common.runtime.units import Unit, run_units
 from nextscale.jobs.curate.catalogue import (
@@ -141,7 +142,7 @@ class Tracker:
         self._earlier, self._takedowns = earlier, takedowns
         cv2.setNumThreads(1)  # The other cores belong to other workers.
         self._output, self._settings, self._forgotten = output, settings, forgotten
-        flow = open_flow(settings.flow, inference)
+        flow = keep_loaded((settings.flow, inference), partial(open_flow, settings.flow, inference))
         self._check = None if flow is dis_flow else partial(compute_reduced, flow)
 
     def __call__(self, unit: Unit[ShardRows]) -> Receipt:

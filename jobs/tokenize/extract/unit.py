@@ -23,6 +23,7 @@ from nextscale.jobs.common.runtime.attempts import (
 )
 from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.common.runtime.earlier import Earlier, Row, key_of
+from nextscale.jobs.common.runtime.loaded_models import keep_loaded
 from nextscale.jobs.common.runtime.unit_progress import count_reused
 from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.tokenize.extract.codes import PictureEncoder
@@ -50,18 +51,11 @@ def load_encoder(plan: Plan) -> Encoder:
         UserError: a tokenizer cannot be loaded, or the device does not exist.
     """
     settings = plan.settings
-    text = load_text(settings.text_tokenizer)
+    text = keep_loaded(("text", settings.text_tokenizer), lambda: load_text(settings.text_tokenizer))
     if plan.tokenizer is None:
         return Encoder(text, settings.context_mode)
-    correction = Correction(**settings.tokens.self_correction.model_dump())
-    together = settings.tokens.batch_size
-    size = (lambda _: together) if together else None
-    runner = Runner.capped("tokens", settings.tokens.device, settings.tokens.gpus_per_worker, plan.inference)
-    with runner.loading():
-        tokenizer = load_tokenizer(plan.tokenizer)
-    del tokenizer.pixel_decoder, tokenizer.semantic_decoder  # free the unused decoders' memory
-    cache_latents(tokenizer, plan.cache, runner)
-    pictures = PictureEncoder(tokenizer, correction, settings.tokens.device, size, runner)
+    key = plan.tokenizer, settings.tokens, plan.inference, plan.cache
+    pictures = keep_loaded(key, lambda: _load_image_encoder(plan))
     return Encoder(
         text,
         settings.context_mode,
@@ -72,6 +66,20 @@ def load_encoder(plan: Plan) -> Encoder:
         settings.read_again,
         settings.tokens.views,
     )
+
+
+def _load_image_encoder(plan: Plan) -> PictureEncoder:
+    assert plan.tokenizer is not None
+    settings = plan.settings
+    correction = Correction(**settings.tokens.self_correction.model_dump())
+    together = settings.tokens.batch_size
+    size = (lambda _: together) if together else None
+    runner = Runner.capped("tokens", settings.tokens.device, settings.tokens.gpus_per_worker, plan.inference)
+    with runner.loading():
+        tokenizer = load_tokenizer(plan.tokenizer)
+    del tokenizer.pixel_decoder, tokenizer.semantic_decoder  # free the unused decoders' memory
+    cache_latents(tokenizer, plan.cache, runner)
+    return PictureEncoder(tokenizer, correction, settings.tokens.device, size, runner)
 
 
 class Extractor:

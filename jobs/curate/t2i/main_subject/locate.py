@@ -26,6 +26,7 @@ from nextscale.jobs.common.models.errors import blame_setting
 from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.common.runtime.decoding import LazyImage
 from nextscale.jobs.common.runtime.earlier import Earlier, earlier_rows
+from nextscale.jobs.common.runtime.loaded_models import keep_loaded
 from nextscale.jobs.common.runtime.unit_progress import track
 from nextscale.jobs.common.runtime.units import Unit, run_units
 from nextscale.jobs.curate.catalogue import kept_rows, mark_changed, quantiles, read_catalogue, read_parts
@@ -127,5 +128,6 @@ class LocateWorker:
 
     @cached_property
     def _finder(self) -> SubjectFinder:
+        arguments = self._spec.settings.encoder, Runner.of(self._spec)
         with blame_setting(*BLAMED):
-            return SubjectFinder(self._spec.settings.encoder, Runner.of(self._spec))
+            return keep_loaded(("subject finder", *arguments), partial(SubjectFinder, *arguments))

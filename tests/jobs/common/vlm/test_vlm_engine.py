@@ -1,6 +1,6 @@
 """The way through `ray.data.llm`, with a server on loopback in the engine's place.
 
-vLLM itself needs a GPU. What is real here: the rows, Ray's pipeline, its multi-step processors, reading
+vLLM itself needs a GPU. What is real here: the rows, Ray's multi-step processors, reading
 what comes back. What an engine makes of its row is not tested.
 """
 
@@ -24,6 +24,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import Output, Receipt
 from nextscale.infra.reporter import SilentReporter
+from nextscale.jobs.common.runtime.loaded_models import switch_stage
 from nextscale.jobs.common.runtime.units import Unit, run_units
 from nextscale.jobs.common.vlm.answers import Caption
 from nextscale.jobs.common.vlm.engine import Build, EngineVlm, Map, engine_config, from_engine, to_engine
@@ -82,7 +83,6 @@ def through(url: str, built: list[Any] | None = None) -> Build:
 
 
 @pytest.mark.usefixtures("ray_session")
-@pytest.mark.chaos
 def test_questions_go_through_the_pipeline_and_their_answers_come_in_order(
     server: VlmServer, tmp_path: Path
 ) -> None:
@@ -95,10 +95,8 @@ def test_questions_go_through_the_pipeline_and_their_answers_come_in_order(
     assert [reply.answer.caption for reply in replies if reply.answer] == ["1: 0", "1: 2", "1: 4"]
     assert [reply.attempts for reply in replies] == [1, 0, 1, 1, 1]
     assert (replies[0].prompt_tokens, replies[0].completion_tokens) == (100, 10)
-    (processor,) = built
-    stage = processor.get_stage_by_name("HttpRequestStage")
-    takes = [processor.preprocess_map_kwargs, stage.map_batches_kwargs, processor.postprocess_map_kwargs]
-    assert [kwargs["num_cpus"] for kwargs in takes] == [0, 0, 0]
+    assert [reply.cached for reply in vlm.ask([question(5), asked[0]])] == [False, True]
+    assert len(built) == 1
     sent = len(server.seen)
     again = list(vlm.ask([asked[2], asked[0]]))
     assert [(reply.cached, reply.answer) for reply in again] == [
@@ -106,6 +104,22 @@ def test_questions_go_through_the_pipeline_and_their_answers_come_in_order(
         (True, replies[0].answer),
     ]
     assert len(server.seen) == sent
+
+
+@pytest.mark.usefixtures("ray_session")
+@pytest.mark.parametrize(("stage", "loads"), [("t2i/captioned", 1), (None, 2)])
+def test_a_worker_keeps_its_engine_for_the_next_drop(
+    server: VlmServer, stage: str | None, loads: int
+) -> None:
+    built: list[Any] = []
+    switch_stage(stage)
+    try:
+        for drop in range(2):
+            (reply,) = EngineVlm(SETTINGS, None, through(server.url, built)).ask([question(drop)])
+            assert reply.answer == Caption(caption=f"1: {drop}")
+    finally:
+        switch_stage(None)
+    assert len(built) == loads
 
 
 def ask_in_unit(unit: Unit[int], url: str) -> Receipt:
