@@ -35,7 +35,9 @@ GUARDS = {
         "dagster._config": "test_the_launchpad_takes_hyperparameters",
         "dagster._core.remote_origin": "test_runs_belong_to_their_dagster_job_in_the_code_location",
         "dagster._core.storage.event_log.sqlite": "test_dagster_reuses_the_engine_of_an_event_log",
-        "dagster._core.storage.noop_compute_log_manager _compute_log_manager": "test_drops_that_overlap_give",
+        "dagster._core.storage.noop_compute_log_manager _compute_log_manager": (
+            "test_drops_that_overlap_give_the_same_bytes"
+        ),
         "dagster._core.workspace dagster._cli": "test_new_tokens_are_packed_once_by_the_sensor",
         "dagster._utils.interrupts": "test_dagster_shows_a_captured_interrupt",
         "dagster._utils.schedules": "test_dagster_can_schedule_every_accepted_expression",

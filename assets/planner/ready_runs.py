@@ -251,7 +251,7 @@ def _exhaust(results: Iterator[StageResult], attempt: _Attempt) -> _Attempt:
 def _release_models() -> None:
     """Free the memory and the GPUs that idle workers hold for the next drop, without importing Ray."""
     if "ray" in sys.modules:
-        from nextscale.jobs.common.runtime.pool_access import release_idle_actors
+        from nextscale.infra.launching.pool_access import release_idle_actors
 
         release_idle_actors(keep_processes=True)
 

@@ -24,7 +24,7 @@ from nextscale.jobs.common.vlm.open import open_vlm
 from nextscale.jobs.common.vlm.settings import VlmSettings
 from nextscale.jobs.common.vlm.transcript import Transcript
 from nextscale.jobs.common.vlm.usage import Usage, merge_usage
-from nextscale.jobs.common.vlm.worker_count import limit_workers_to_memory
+from nextscale.jobs.common.vlm.worker_count import count_worker_bytes, limit_workers_to_memory
 from nextscale.jobs.curate.catalogue import read_parts
 from nextscale.jobs.curate.sharing import open_output
 
@@ -105,7 +105,16 @@ def run_vlm_units(
     """
     output, records = open_output(spec, report), sum(unit.size for unit in units) if asked is None else asked
     resources = limit_workers_to_memory(spec.resources, *models, records=records) if units else spec.resources
-    receipts = run_units(output, units, worker, report, resources, arguments=(output, *arguments), noun=noun)
+    receipts = run_units(
+        output,
+        units,
+        worker,
+        report,
+        resources,
+        arguments=(output, *arguments),
+        noun=noun,
+        worker_bytes=count_worker_bytes(*models) if units else 0,
+    )
     files = [file for receipt in receipts for file in receipt.files]
     usages, counters = [], Counter[str]()
     for receipt in receipts:

@@ -279,7 +279,7 @@ def find_room(team: Team, log: Log, is_asked_to_stop: Callable[[], bool] = lambd
     import ray
     from ray.autoscaler.sdk import request_resources
 
-    from nextscale.jobs.common.runtime.pool_access import make_room_for_training
+    from nextscale.infra.launching.pool_access import make_room_for_training
 
     polls, quiet_polls, patience = 0, 0, round(ROOM_SECONDS / _POLL_SECONDS)
     try:

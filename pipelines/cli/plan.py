@@ -154,8 +154,7 @@ def plan(
         print(f"storage: {monthly:,.2f} more per month")
     if runs == 1 and any(work.jobs >= 10 and 2 * work.workers <= cluster.cpus for work in works):
         print("This is for one drop at a time. On a cluster, `nextscale run` takes up to 64: add --runs 64.")
-    if runs > 1:
-        _print_serial_work(rows)
+    _print_serial_work(rows, runs)
     _print_basis(rows, cluster, rates, tflops is None)
     for line in (*workspace.fit_note.splitlines(), *workspace.notes):
         print(line)
@@ -398,7 +397,9 @@ def _print_tables(
     return total
 
 
-def _print_serial_work(rows: Sequence[Estimate]) -> None:
+def _print_serial_work(rows: Sequence[Estimate], runs: int) -> None:
+    if runs == 1:
+        return
     longest = sorted(rows, key=lambda row: -row.serial_seconds)[:3]
     parts = ", ".join(f"{row.asset} {_time(row.serial_seconds)}" for row in longest)
     print(

@@ -5,7 +5,7 @@ must be loaded first. Progress is recorded in the receipts and not in Ray, so a 
 units that have no receipt. A unit streams its own records, so a run holds at most one unit per worker in
 memory.
 
-A job borrows its workers from `worker_pool.py`, which passes them on from one drop to the next.
+A job borrows its workers from a `WorkerPool`, which passes them on from one drop to the next.
 
 A stage with a single unit does not start a local Ray, and runs in one child process instead.
 
@@ -35,17 +35,17 @@ from nextscale.infra.hardware.freed_memory import release_freed_memory
 from nextscale.infra.hardware.gpu_presence import may_have_gpu
 from nextscale.infra.job import Resources
 from nextscale.infra.launching.local_ray import capacity, ensure_ray, own_ray
+from nextscale.infra.launching.pool_access import call_pool, release_idle_actors
+from nextscale.infra.launching.worker_pool import IDLE_SECONDS as IDLE_SECONDS
+from nextscale.infra.launching.worker_pool import MOST_IDLE as MOST_IDLE
+from nextscale.infra.launching.worker_pool import Demand, Shape, WorkerPool
 from nextscale.infra.outputs.manifest import Output, Receipt
 from nextscale.infra.preflight import require_version
 from nextscale.infra.reporter import Reporter
 from nextscale.infra.system.turns import raise_if_canceled, waiting
 from nextscale.jobs.common.runtime.loaded_models import switch_stage
-from nextscale.jobs.common.runtime.pool_access import call_pool, release_idle_actors
 from nextscale.jobs.common.runtime.single_worker import LoneWorker, WorkerDiedError
 from nextscale.jobs.common.runtime.unit_progress import JobCounter, tracking_unit
-from nextscale.jobs.common.runtime.worker_pool import IDLE_SECONDS as IDLE_SECONDS
-from nextscale.jobs.common.runtime.worker_pool import MOST_IDLE as MOST_IDLE
-from nextscale.jobs.common.runtime.worker_pool import Demand, Shape, WorkerPool
 
 P = TypeVar("P")
 
@@ -268,13 +268,13 @@ def _describe_demand(resources: Resources, is_class: bool, worker_bytes: int) ->
         nodes = [node["Resources"] for node in ray.nodes() if node["Alive"]]
         share, memory = _fit_workers_to_memory(nodes, worker_bytes)
         shape, limit = shape._replace(memory=memory), min(limit, max(1, round(share * room)))
-    if gpus or not (is_class and own_ray()):
-        return Demand(shape, resources.stage, limit, room)
     # Starting an actor and importing torch takes longer than many small stages. On our own local Ray, nobody
     # else needs the cores, so actors reserve none and can stay alive for the next stage.
-    limit = min(limit, room)
-    fraction = min(1 / limit, worker_bytes / ray.cluster_resources().get("memory", math.inf))
-    return Demand(Shape(_StageActor), resources.stage, limit, room, fraction)
+    if is_class and own_ray() and not gpus:
+        shape, limit = Shape(_StageActor), min(limit, room)
+    unreserved = 0 if gpus or shape.memory else worker_bytes
+    fraction = unreserved and min(1 / limit, unreserved / ray.cluster_resources().get("memory", math.inf))
+    return Demand(shape, resources.stage, limit, room, fraction)
 
 
 def _schedule(

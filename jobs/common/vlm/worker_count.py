@@ -14,6 +14,16 @@ _WORKING_MEMORY = 3 << 29
 """The memory that a worker needs in addition to the weights, in bytes."""
 
 
+def count_worker_bytes(*models: VlmSettings) -> int:
+    """Return the memory that a CPU worker needs for the first local VLM, or 0 if no model is local."""
+    local = next((model for model in models if isinstance(model, TransformersModel)), None)
+    if local is None:
+        return 0
+    from nextscale.jobs.common.vlm.transformers_model import count_weights
+
+    return _BYTES_PER_WEIGHT * count_weights(local.model) + _WORKING_MEMORY
+
+
 def limit_workers_to_memory(
     resources: Resources, *models: VlmSettings | None, records: int | None = None
 ) -> Resources:
@@ -35,9 +45,8 @@ def limit_workers_to_memory(
     import ray
 
     from nextscale.infra.launching.local_ray import capacity, ensure_ray
-    from nextscale.jobs.common.vlm.transformers_model import count_weights
 
-    each = _BYTES_PER_WEIGHT * count_weights(local.model) + _WORKING_MEMORY
+    each = count_worker_bytes(local)
     ensure_ray()
     cluster = ray.cluster_resources()
     if resources.workers or resources.gpus or (resources.gpus is None and cluster.get("GPU")):

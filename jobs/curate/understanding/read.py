@@ -67,7 +67,7 @@ def _resources(spec: JobSpec[ReadTextSettings], report: Reporter) -> Resources:
     """Choose the resources for OCR workers, reserving GPUs only if the installed onnxruntime can use them."""
     inference = spec.inference
     if inference.wants_gpu and _can_use_gpu():
-        return Resources(workers=inference.workers, gpus=inference.gpus)
+        return Resources(workers=inference.workers, gpus=inference.gpus, stage=spec.resources.stage)
     if inference.wants_gpu:
         report.log("OCR runs on CPUs and reserves no GPU; for GPUs, replace onnxruntime with onnxruntime-gpu")
     return spec.resources.model_copy(update={"workers": spec.resources.workers or inference.workers})

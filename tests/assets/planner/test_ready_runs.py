@@ -43,7 +43,10 @@ def read_files(folder):
 
 
 def plan_demo(tmp_path, in_chains=True):
-    project = Project(load_recipe(DEMO_RECIPE, ["curation.t2i.topics.by=caption"]), str(tmp_path))
+    project = Project(
+        load_recipe(DEMO_RECIPE, ["curation.t2i.topics.by=caption", "stages.continued.select={}"]),
+        str(tmp_path),
+    )
     assets, locator = job_assets(project.recipe), Locator(project, DROPS)
     groups = group_into_chains(assets, assets) if in_chains else group_by_partitioning(assets)
     return assets, locator, RunGraph(groups, {one.key: one for one in assets}, DROPS, locator)

@@ -95,7 +95,7 @@ def test_cores_help_until_each_shard_has_one(cpus: int, seconds: int) -> None:
     assert (found.seconds, found.money, found.gpu_hours) == pytest.approx((seconds, 3610, 0))
 
 
-@pytest.mark.parametrize(("runs", "seconds"), [(1, 3000), (10, 300), (500, 132)])
+@pytest.mark.parametrize(("runs", "seconds"), [(1, 3000), (10, 300), (500, 30)])
 def test_drops_wait_for_each_other_unless_several_run_at_once(runs: int, seconds: int) -> None:
     work = Work(STEP, records=1_600_000, jobs=100, workers=8)
     assert estimate(work, Cluster(10_000, runs=runs), RATES).seconds == pytest.approx(seconds)

@@ -20,10 +20,10 @@ from tests.waiting import wait_for_exit, wait_until
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import Resources
 from nextscale.infra.launching.launch import InProcessLauncher
+from nextscale.infra.launching.pool_access import release_idle_actors
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import Output, Receipt
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.common.runtime.pool_access import release_idle_actors
 from nextscale.jobs.common.runtime.units import TRIES, TRIES_IF_COUNTED, Unit, run_units, workers_on
 
 # Workers cannot import test modules by name.
@@ -154,13 +154,13 @@ def test_the_actors_of_a_failed_stage_end(tmp_path: Path) -> None:
 
 
 def test_actors_do_not_wait_for_ever(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("nextscale.jobs.common.runtime.worker_pool.IDLE_SECONDS", 0.0)
+    monkeypatch.setattr("nextscale.infra.launching.worker_pool.IDLE_SECONDS", 0.0)
     (process,) = stage(tmp_path, "first", 1)
     wait_for_exit([process], "the actor")
 
 
 def test_only_a_few_actors_wait(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("nextscale.jobs.common.runtime.worker_pool.MOST_IDLE", 1)
+    monkeypatch.setattr("nextscale.infra.launching.worker_pool.MOST_IDLE", 1)
     stage(tmp_path, "first", 1, 1, workers=2)
     wait_until(lambda: living_actors() == 1, "all idle actors but one to end")
 

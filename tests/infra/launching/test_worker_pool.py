@@ -12,13 +12,13 @@ from ray import cloudpickle
 from tests.waiting import wait_for_exit, wait_until
 
 from nextscale.infra.job import Resources
+from nextscale.infra.launching.pool_access import call_pool, release_idle_actors
+from nextscale.infra.launching.worker_pool import Demand, Shape, WorkerPool
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import Output, Receipt
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.runtime.loaded_models import keep_loaded
-from nextscale.jobs.common.runtime.pool_access import call_pool, release_idle_actors
 from nextscale.jobs.common.runtime.units import Unit, run_units
-from nextscale.jobs.common.runtime.worker_pool import Demand, Shape, WorkerPool
 from nextscale.jobs.train.harness import Team, find_room
 
 cloudpickle.register_pickle_by_value(sys.modules[__name__])

@@ -76,7 +76,7 @@ class Demand:
     capacity: int
     """The number of workers of this shape that fit on the cluster."""
     memory_fraction: float = 0.0
-    """The fraction of the machine's memory that a worker takes without reserving it in Ray."""
+    """The fraction of the cluster's memory that a worker takes without reserving it in Ray."""
     job: str = field(default_factory=lambda: uuid.uuid4().hex)
 
 

@@ -18,9 +18,9 @@ from typing import Any, Concatenate, ParamSpec, TypeVar
 import ray
 
 from nextscale.infra.launching.local_ray import own_ray
+from nextscale.infra.launching.worker_pool import HOLD_SECONDS, WorkerPool
 from nextscale.infra.outputs.manifest import digest
 from nextscale.infra.preflight import own_version
-from nextscale.jobs.common.runtime.worker_pool import HOLD_SECONDS, WorkerPool
 
 Arguments = ParamSpec("Arguments")
 Result = TypeVar("Result")
