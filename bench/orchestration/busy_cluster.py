@@ -125,7 +125,13 @@ def start_cluster(cpus: int, checkout: Path) -> Iterator[None]:
     """Start a Ray on loopback that runs a checkout's code, and point RAY_ADDRESS at it during the block."""
     variables = {"RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0", "RAY_USAGE_STATS_ENABLED": "0"}
     with (
-        patch.dict(os.environ, variables, PYTHONPATH=str(checkout / "src"), RAY_AUTH_MODE="disabled"),
+        patch.dict(
+            os.environ,
+            variables,
+            PYTHONPATH=str(checkout / "src"),
+            RAY_AUTH_MODE="disabled",
+            RAY_worker_niceness="0",
+        ),
         subprocess.Popen(
             [sys.executable, "-P", "-c", _HEAD, str(cpus)],
             stdin=subprocess.PIPE,
