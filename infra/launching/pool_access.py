@@ -74,7 +74,7 @@ class _ClusterPool(WorkerPool):
             while time.monotonic() - last_use < HOLD_SECONDS:
                 time.sleep(_MAINTENANCE_SECONDS)
                 with suppress(ray.exceptions.RayError):
-                    self.maintain(SILENCE_SECONDS)
+                    self.maintain(SILENCE_SECONDS / _MAINTENANCE_SECONDS)
                 last_use = last_use if self.is_empty() else time.monotonic()
         finally:
             ray.kill(actor)

@@ -107,7 +107,7 @@ class _Job:
     units: int = 0
     workers: dict[str, _Worker] = field(default_factory=dict)
     error: str = ""
-    last_seen: float = field(default_factory=time.monotonic)
+    silent_rounds: int = 0
 
     @property
     def stage(self) -> tuple[str, Shape]:
@@ -135,7 +135,7 @@ class WorkerPool:
         """
         with self._changed:
             job = self._jobs.setdefault(demand.job, _Job(demand))
-            has_changed, job.units, job.last_seen = returned or units != job.units, units, time.monotonic()
+            has_changed, job.units, job.silent_rounds = returned or units != job.units, units, 0
             for name in job.workers.keys() & set(returned):
                 self._take_back(job.workers.pop(name))
             if self._collect_started() or has_changed:
@@ -173,8 +173,11 @@ class WorkerPool:
         """Return whether the pool has neither a job nor a worker."""
         return not (self._jobs or self._idle or self._starting)
 
-    def maintain(self, silence_seconds: float) -> None:
-        """Retire the workers that have been idle for too long, and end the workers of silent jobs."""
+    def maintain(self, max_silent_rounds: float) -> None:
+        """Retire the workers that have been idle for too long, and end the workers of silent jobs.
+
+        Silence is counted in calls of this method, so that no job is blamed if the pool itself has stalled.
+        """
         with self._changed:
             needs = {one.demand.shape for one in self._starting.values()}
             needs |= {job.demand.shape for job in self._jobs.values() if not job.demand.shape.actor_class}
@@ -183,8 +186,10 @@ class WorkerPool:
         lacking = {name for one in needs for name, need in one.reserved.items() if free.get(name, 0) < need}
         with self._changed:
             now = time.monotonic()
-            for name in [name for name, job in self._jobs.items() if now - job.last_seen > silence_seconds]:
-                self.leave(name, has_failed=True)
+            for name, job in list(self._jobs.items()):
+                job.silent_rounds += 1
+                if job.silent_rounds > max_silent_rounds:
+                    self.leave(name, has_failed=True)
             self._collect_started()
             self._lend()
             counts = self._count_actors()
