@@ -87,6 +87,7 @@ GUARDS = {
     },
     "jobs/train/engine.py": {
         "_global_grad_norm": "test_a_gradient_that_is_too_large_changes_nothing",
+        "_hp_mapping": "test_a_checkpoint_holds_the_whole_state_although_nothing_is_gathered",
         "_lazy_init_hp_params_optimizer_state": "test_a_restored_engine_learns_the_same_again",
         "functional.linear": "test_zero_3_leaves_torchs_functions_as_they_were",
     },

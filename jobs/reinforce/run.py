@@ -51,6 +51,7 @@ from nextscale.jobs.train.loop import Task, learning_rate, shared_checkpoints, s
 from nextscale.jobs.train.out_of_memory import for_batches
 from nextscale.jobs.train.publish import REWARD, Row, commit_training, finish_training, is_trained, to_rows
 from nextscale.jobs.train.run import how_to_compute
+from nextscale.jobs.train.tensor_shards import NamedTensor
 from nextscale.jobs.train.world import Ending, SharedError, World
 from nextscale.model.grpo import Objective, PolicyLoss, combined_advantages, policy_loss
 from nextscale.model.hub import PIN
@@ -330,9 +331,9 @@ class _Trainer:
         parts = {f"seconds/{part}": taken for part, taken in self._seconds.items()}
         return {"pictures_per_second": row.get("pictures", 0) / seconds} | parts
 
-    def tensors(self) -> Iterator[tuple[str, Tensor]]:
+    def tensors(self) -> Iterator[NamedTensor]:
         """Return the tensors for a checkpoint: weights, optimizer state and, with a lag, earlier weights."""
-        return chain(self._engine.tensors(), self.rollouts.tensors())
+        return chain(self._engine.local_tensors(), self.rollouts.tensors())
 
     def diverged(self, step: int, what: str) -> UserError:
         """Build the error that reports a diverged training, and advises a lower learning rate."""

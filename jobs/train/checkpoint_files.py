@@ -14,7 +14,10 @@ from nextscale.infra.files import storage
 from nextscale.infra.outputs.formats import require_json_format
 
 FORMAT = 2
-"""The version of the checkpoint format. Release 0.1.0 wrote format 1, with `.pt` files and no receipts."""
+"""The format of a checkpoint of whole tensors. Release 0.1.0 wrote format 1: `.pt` files and no receipts."""
+
+SHARDED_FORMAT = 3
+"""The format of a checkpoint in which each process has stored its own shards of the tensors."""
 
 PT_MARKER = "finished.json"
 """The name of the file that is written last in a format 1 checkpoint, to mark it as complete."""
@@ -72,7 +75,7 @@ def read_receipt(folder: str, rank: int) -> Receipt | None:
     if not storage.exists(uri):
         return None
     data = storage.read_bytes(uri)
-    require_json_format(data, FORMAT, "the checkpoint", folder)
+    require_json_format(data, SHARDED_FORMAT, "the checkpoint", folder)
     try:
         return Receipt.model_validate_json(data)
     except ValidationError:

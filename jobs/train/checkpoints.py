@@ -2,7 +2,7 @@
 
 Each step has one folder, which is ignored until it is complete:
 
-    step-00000200/rank-00000-000.safetensors   named tensors; each process writes a subset, unsharded
+    step-00000200/rank-00000-000.safetensors   a process's ZeRO shards, and its part of the whole tensors
     step-00000200/metrics.parquet              the metrics of all steps so far
     step-00000200/rank-00000.json              a process's receipt, written last: checksums of its files
 
@@ -28,7 +28,6 @@ from typing import Self
 import pyarrow as pa
 import pyarrow.parquet as pq
 import torch
-from safetensors.torch import save
 from torch import Tensor
 
 from nextscale.infra.errors import UserError
@@ -36,9 +35,11 @@ from nextscale.infra.files import storage
 from nextscale.infra.lazy import LazyMapping
 from nextscale.infra.outputs.formats import NewerFormatError
 from nextscale.infra.outputs.manifest import read_table, table_bytes
-from nextscale.jobs.common.models.stored import StoredTensors, read_many
+from nextscale.jobs.common.models.stored import read_many
 from nextscale.jobs.train.checkpoint_files import (
+    FORMAT,
     PT_MARKER,
+    SHARDED_FORMAT,
     Receipt,
     files_by_step,
     find_files,
@@ -51,6 +52,13 @@ from nextscale.jobs.train.merged_lora import as_merged
 from nextscale.jobs.train.publish import METRICS, to_rows
 from nextscale.jobs.train.settings import BEST
 from nextscale.jobs.train.so_far import measurements
+from nextscale.jobs.train.tensor_shards import (
+    NamedTensor,
+    TensorShard,
+    copy_to_cpu,
+    open_tensors,
+    serialize_tensors,
+)
 from nextscale.jobs.train.world import ALONE, SharedError, World
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.lora import is_lora
@@ -118,7 +126,7 @@ class Checkpoints:
         self._wait()
 
     def save(
-        self, step: int, tensors: Iterable[tuple[str, Tensor]], metrics: pa.Table, interim: bool = False
+        self, step: int, tensors: Iterable[NamedTensor], metrics: pa.Table, interim: bool = False
     ) -> None:
         """Copy the state after `step` steps to the CPU, and write it as a checkpoint in the background.
 
@@ -126,20 +134,23 @@ class Checkpoints:
 
         Args:
             step: the number of completed steps.
-            tensors: all named tensors that training changes. Every process must pass the same tensors, and
-                all processes iterate over them together.
+            tensors: all named tensors that training changes. Every process must pass the same names in the
+                same order. A process writes its own shards, and the processes take turns for whole tensors.
             metrics: the metrics of all steps so far.
             interim: whether the checkpoint is temporary. It then displaces no other checkpoint, and is
                 removed when the next regular one is written.
         """
         self._wait()
-        world = self._world
-        mine = [
-            (name, tensor.detach().to("cpu", copy=True).contiguous())
-            for number, (name, tensor) in enumerate(tensors)
-            if number % world.size == world.rank
-        ]
-        self._writing = self._writer.submit(self._write, step, mine, metrics, interim)
+        world, version, mine = self._world, FORMAT, list[NamedTensor]()
+        for number, (name, tensor) in enumerate(tensors):
+            if isinstance(tensor, TensorShard):
+                # Rank 0 stores its empty shards too, so that a reader knows all names.
+                version, is_mine = SHARDED_FORMAT, tensor.nbytes > 0 or world.rank == 0
+            else:
+                is_mine = number % world.size == world.rank
+            if is_mine:
+                mine.append((name, copy_to_cpu(tensor)))
+        self._writing = self._writer.submit(self._write, step, mine, metrics, interim, version)
 
     def steps(self) -> list[int]:
         """Return the steps of this run's complete checkpoints, in ascending order.
@@ -215,10 +226,12 @@ class Checkpoints:
             elif own and PT_MARKER in found[run, step]:
                 yield _CheckpointRef(run, step, (), has_pt=True)
 
-    def _write(self, step: int, tensors: list[tuple[str, Tensor]], metrics: pa.Table, interim: bool) -> None:
+    def _write(
+        self, step: int, tensors: list[NamedTensor], metrics: pa.Table, interim: bool, version: int
+    ) -> None:
         """Write this process's part of a checkpoint. Rank 0 then removes the checkpoints no longer needed."""
         with self._log_failures(f"the checkpoint of step {step} could not be written"):
-            self._publish(step, tensors, metrics, interim)
+            self._publish(step, tensors, metrics, interim, version)
         if self._world.rank == 0 and not interim:
             with self._log_failures("old checkpoints could not be removed"):
                 self._remove_old(step, metrics)
@@ -232,7 +245,7 @@ class Checkpoints:
             self._world.log(f"{what} ({error}); training continues")
 
     def _publish(
-        self, step: int, tensors: list[tuple[str, Tensor]], metrics: pa.Table, interim: bool
+        self, step: int, tensors: list[NamedTensor], metrics: pa.Table, interim: bool, version: int
     ) -> None:
         """Write this process's checkpoint files, and its receipt last.
 
@@ -246,12 +259,13 @@ class Checkpoints:
             storage.remove(storage.join(folder, receipt_name(rank)))
             for number, part in enumerate(_split_into_files(tensors)):
                 name = f"rank-{rank:05d}-{number:03d}.safetensors"
-                written[name] = storage.publish_bytes(storage.join(folder, name), save(dict(part)))
+                written[name] = storage.publish_bytes(storage.join(folder, name), serialize_tensors(part))
             if rank == 0 and interim:
                 storage.publish_bytes(storage.join(folder, _INTERIM), b"")
             if rank == 0:
                 written[_METRICS] = storage.publish_bytes(storage.join(folder, _METRICS), table)
             receipt = Receipt(
+                format=version,
                 history=self._history(step),
                 processes=self._world.size,
                 metrics=hashlib.sha256(table).hexdigest(),
@@ -493,7 +507,8 @@ def _open(place: _CheckpointRef, world: World, config: TransformerConfig | None)
         return Saved(*read_pt(place.run, place.folder, world, config))
     names = [name for receipt in place.receipts for name in receipt.sha256 if name != _METRICS]
     uris = [storage.join(place.folder, name) for name in names]
-    return world.from_first(Saved(_read_metrics(place), StoredTensors(uris)) if world.rank == 0 else None)
+    tensors = open_tensors(uris) if world.rank == 0 else None
+    return world.from_first(None if tensors is None else Saved(_read_metrics(place), tensors))
 
 
 def _is_intact(place: _CheckpointRef, world: World) -> bool:
@@ -514,9 +529,9 @@ def _mean(checkpoints: Sequence[Mapping[str, Tensor]]) -> Mapping[str, Tensor]:
     )
 
 
-def _split_into_files(tensors: Iterable[tuple[str, Tensor]]) -> Iterator[list[tuple[str, Tensor]]]:
+def _split_into_files(tensors: Iterable[NamedTensor]) -> Iterator[list[NamedTensor]]:
     """Split named tensors into groups of about `_FILE_BYTES`, one group per checkpoint file."""
-    part: list[tuple[str, Tensor]] = []
+    part: list[NamedTensor] = []
     for name, tensor in tensors:
         part.append((name, tensor))
         if sum(one.nbytes for _, one in part) >= _FILE_BYTES:
@@ -567,8 +582,8 @@ def _read_receipts(folder: str) -> tuple[Receipt, ...]:
     if first is None or first.sha256.get(_METRICS) != first.metrics:
         return ()
     others = read_many(partial(read_receipt, folder), range(1, first.processes))
-    same = (first.processes, first.metrics, first.history)
-    receipts = [r for r in (first, *others) if r and (r.processes, r.metrics, r.history) == same]
+    same = (first.format, first.processes, first.metrics, first.history)
+    receipts = [r for r in (first, *others) if r and (r.format, r.processes, r.metrics, r.history) == same]
     return tuple(receipts) if len(receipts) == first.processes else ()
 
 

@@ -38,6 +38,7 @@ from nextscale.jobs.train.optimizer import (
 )
 from nextscale.jobs.train.optimizer_settings import ADAMW, OPTIMIZERS
 from nextscale.jobs.train.sharded_muon import MATRICES
+from nextscale.jobs.train.tensor_shards import NamedTensor, TensorShard
 from nextscale.jobs.train.world import World
 from nextscale.model.meta_init import allocate
 from nextscale.model.transformer.checkpoint import save_model
@@ -84,6 +85,10 @@ class Engine(Protocol):
 
     def tensors(self) -> Iterator[tuple[str, Tensor]]:
         """Yield the trainable fp32 weights by name, and their optimizer state as `<name>/<state key>`."""
+        ...
+
+    def local_tensors(self) -> Iterator[NamedTensor]:
+        """Yield the part of each of `tensors()` that this process holds, without gathering anything."""
         ...
 
     def restore(self, tensors: Mapping[str, Tensor], steps: int) -> None:
@@ -222,6 +227,9 @@ class _LocalEngine:
             yield name, parameter
             for moment, value in self._optimizer.export_state(parameter).items():
                 yield f"{name}/{moment}", value
+
+    def local_tensors(self) -> Iterator[NamedTensor]:
+        return self.tensors()
 
     def restore(self, tensors: Mapping[str, Tensor], steps: int) -> None:
         for name, parameter in _trainable(self._model).items():
@@ -389,6 +397,30 @@ class _ZeroEngine:
             yield name, safe_get_full_fp32_param(parameter)
             for moment in MOMENTS:
                 yield f"{name}/{moment}", safe_get_full_optimizer_state(parameter, moment)
+
+    def local_tensors(self) -> Iterator[NamedTensor]:
+        for name, parameter in _trainable(self._model).items():
+            for key, moment in ((name, None), *((f"{name}/{one}", one) for one in MOMENTS)):
+                shard = self._get_shard(parameter, moment)
+                yield key, shard if self._world.size > 1 else shard.values.view(shard.shape)
+
+    def _get_shard(self, parameter: Any, moment: str | None) -> TensorShard:
+        """Return this process's shard of a parameter's optimizer state, or of its fp32 weight for None."""
+        from deepspeed.utils import safe_get_local_fp32_param, safe_get_local_optimizer_state
+
+        if self._zero_stage == 3:
+            padded = (
+                safe_get_local_optimizer_state(parameter, moment)
+                if moment
+                else safe_get_local_fp32_param(parameter)
+            )
+            start = min(len(padded) * self._world.rank, parameter.ds_numel)
+            return TensorShard(padded[: parameter.ds_numel - start], start, tuple(parameter.ds_shape))
+        if (link := parameter._hp_mapping) is None:  # Other processes hold all of this parameter.
+            return TensorShard(torch.empty(0), 0, tuple(parameter.shape))
+        return TensorShard(
+            link.get_hp_fragment(moment), link.lp_fragment_address.start, tuple(parameter.shape)
+        )
 
     def restore(self, tensors: Mapping[str, Tensor], steps: int) -> None:
         optimizer = self._engine.optimizer

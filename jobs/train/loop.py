@@ -18,7 +18,6 @@ from typing import Any, Generic, Protocol, TypeVar
 
 import torch
 from pydantic import BaseModel
-from torch import Tensor
 
 from nextscale.infra.config.inference import Inference
 from nextscale.infra.errors import StoppedError, UserError
@@ -29,6 +28,7 @@ from nextscale.jobs.train.ceiling import LossCeiling
 from nextscale.jobs.train.checkpoints import Checkpoints
 from nextscale.jobs.train.publish import Row, loss_names, to_table
 from nextscale.jobs.train.so_far import name_of
+from nextscale.jobs.train.tensor_shards import NamedTensor
 from nextscale.jobs.train.world import Ending, PastMetrics, Pause, SharedError, World
 
 S = TypeVar("S", bound=BaseModel)
@@ -143,8 +143,8 @@ class Trainer(Protocol[D]):
         """Build the error that reports divergence at `step`. `what` describes the symptom."""
         ...
 
-    def tensors(self) -> Iterable[tuple[str, Tensor]]:
-        """Return all named tensors to save in a checkpoint. Every process must return the same tensors."""
+    def tensors(self) -> Iterable[NamedTensor]:
+        """Return the tensors or shards to save in a checkpoint. Every process must return the same names."""
         ...
 
     def publish(self, rows: list[Row]) -> None:

@@ -77,6 +77,7 @@ from nextscale.jobs.train.settings import (
 )
 from nextscale.jobs.train.so_far import measurements, name_of, publish_samples, training_of
 from nextscale.jobs.train.start import first_checkpoint, start_model
+from nextscale.jobs.train.tensor_shards import NamedTensor
 from nextscale.jobs.train.world import Ending, PastMetrics, Samples, SharedError, World
 from nextscale.model.hub import PIN
 from nextscale.model.transformer.experts import load_figures
@@ -413,9 +414,9 @@ class _Trainer:
                 found["mfu"] = row["flops"] / seconds / (peak * 1e12 * self._world.size)
         return found
 
-    def tensors(self) -> Iterator[tuple[str, Tensor]]:
+    def tensors(self) -> Iterator[NamedTensor]:
         """Yield the tensors to checkpoint: trainable weights, their optimizer state, and any LoRA scale."""
-        yield from self._engine.tensors()
+        yield from self._engine.local_tensors()
         if self._stage.lora:
             yield SCALE, torch.tensor(self.model.lora_scale)
 
@@ -445,7 +446,10 @@ class _Trainer:
         packs = self._order.packs
         seen = min(packs, (self._stage.steps - self._stage.resumed_steps) * self._stage.packs_per_step)
         rejected = {"not_reached": packs - seen} if seen < packs else {}
-        factors = {n: t.detach().cpu() for n, t in self.tensors() if is_lora(n)} if self._stage.lora else {}
+        factors = {}
+        if self._stage.lora:
+            factors = {name: one.detach().cpu() for name, one in self._engine.tensors() if is_lora(name)}
+            factors[SCALE] = torch.tensor(self.model.lora_scale)
         with storage.temporary_folder(self._task.output) as folder:
             self._engine.save_model(folder)
             if self._world.rank == 0:

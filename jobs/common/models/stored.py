@@ -26,8 +26,8 @@ class StoredTensors(LazyMapping[Tensor]):
 
     def __init__(self, uris: Sequence[str]) -> None:
         self._found = found = {
-            tensor: (uri, 8 + length, entry)
-            for uri, (length, header) in zip(uris, read_many(_read_header, uris), strict=True)
+            tensor: (uri, offset, entry)
+            for uri, (offset, header) in zip(uris, read_many(read_header, uris), strict=True)
             for tensor, entry in header.items()
             if tensor != "__metadata__"
         }
@@ -39,12 +39,16 @@ class StoredTensors(LazyMapping[Tensor]):
 
 
 def _read_tensor(found: Mapping[str, tuple[str, int, dict[str, Any]]], name: str) -> Tensor:
-    uri, start, entry = found[name]
+    return read_tensor(*found[name])
+
+
+def read_tensor(uri: str, start: int, entry: dict[str, Any]) -> Tensor:
+    """Read one tensor of a safetensors file, given the offset of the file's data and the header's entry."""
     first, last = entry["data_offsets"]
     # Build a safetensors file with only this tensor, because only the library knows how to decode each dtype.
-    header = json.dumps({name: entry | {"data_offsets": [0, last - first]}}).encode()
+    header = json.dumps({"tensor": entry | {"data_offsets": [0, last - first]}}).encode()
     data = storage.read_range(uri, start + first, last - first) if last > first else b""
-    return load(len(header).to_bytes(8, "little") + header + data)[name]
+    return load(len(header).to_bytes(8, "little") + header + data)["tensor"]
 
 
 def read_many(read: Callable[[T], R], items: Iterable[T]) -> list[R]:
@@ -59,7 +63,7 @@ def to_fp16(weights: Mapping[str, Tensor]) -> dict[str, Tensor]:
     return {**weights, **{name: half for name, half in halves.items() if half.isfinite().all()}}
 
 
-def _read_header(uri: str) -> tuple[int, dict[str, Any]]:
-    """Return the length in bytes and the parsed contents of a safetensors file's header."""
+def read_header(uri: str) -> tuple[int, dict[str, Any]]:
+    """Return the offset at which a safetensors file's data starts, and the file's parsed header."""
     length = int.from_bytes(storage.read_range(uri, 0, 8), "little")
-    return length, json.loads(storage.read_range(uri, 8, length))
+    return 8 + length, json.loads(storage.read_range(uri, 8, length))

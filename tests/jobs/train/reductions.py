@@ -7,6 +7,7 @@ import json
 import sys
 from unittest.mock import patch
 
+import pyarrow as pa
 import torch
 import torch.distributed as dist
 from documents import CONFIG, WIDE, image, make_model, text
@@ -14,6 +15,7 @@ from torch.utils._python_dispatch import TorchDispatchMode
 from torch.utils._pytree import tree_leaves
 
 from nextscale.jobs.train import engine as engines
+from nextscale.jobs.train.checkpoints import Checkpoints, read_checkpoint
 from nextscale.jobs.train.world import World
 from nextscale.model.transformer.layout import pack
 
@@ -75,6 +77,27 @@ def state_of(engine):
     return {name: tensor.detach().clone() for name, tensor in engine.tensors()}
 
 
+class Collectives(TorchDispatchMode):
+    """Counts the operations in which the processes exchange tensors."""
+
+    count = 0
+
+    def __torch_dispatch__(self, operator, types, args=(), kwargs=None):
+        self.count += operator.namespace == "c10d"
+        return operator(*args, **(kwargs or {}))
+
+
+def observe_checkpoint(world, engine, output):
+    """Compare a checkpoint of both processes' shards, as one process reads it, with the gathered state."""
+    with Collectives() as saving, Checkpoints(output, world, str) as checkpoints:
+        checkpoints.save(1, engine.local_tensors(), pa.table({"step": [1]}))
+    with Collectives() as gathering:
+        state = state_of(engine)
+    saved = read_checkpoint(output, 1).tensors
+    is_exact = saved.keys() == state.keys() and all(torch.equal(saved[name], state[name]) for name in state)
+    return state, {"is_exact": is_exact, "collectives": saving.count, "gathering": gathering.count}
+
+
 def observe(world, zero_stage, offload, expected, earlier=None):
     """Of two steps; with an `earlier` state after the first, of resuming from it too."""
     model, engine = start(world, zero_stage, offload)
@@ -83,7 +106,9 @@ def observe(world, zero_stage, offload, expected, earlier=None):
     found["starts_exactly"] = all(torch.equal(t, exact[n]) for n, t in engine.tensors() if n in exact)
     with Reductions(model) as seen:
         engine.update(PACKS[world.rank], WEIGHT, 1e-2)
-    first = state_of(engine)
+    first, found["checkpoint"] = observe_checkpoint(
+        world, engine, f"{sys.argv[2]}/{zero_stage}{offload}{not earlier}"
+    )
     gradient = torch.cat([first[f"{name}/exp_avg"].flatten() for name in exact]).double() / FIRST_MOMENT
     found |= {"early": seen.early / len(gradient), "late": seen.late / len(gradient)}
     found |= {"dtypes": sorted(seen.dtypes), "error": distance(gradient, expected)}

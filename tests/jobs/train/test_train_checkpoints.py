@@ -15,7 +15,9 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.manifest import Output
 from nextscale.jobs.train import checkpoints
+from nextscale.jobs.train.checkpoint_files import folder_of, read_receipt
 from nextscale.jobs.train.checkpoints import Checkpoints, Saved, read_checkpoint
+from nextscale.jobs.train.tensor_shards import TensorShard
 from nextscale.jobs.train.world import World, alone
 
 FILES = ("rank-00000-000.safetensors", "metrics.parquet", "rank-00000.json")
@@ -282,3 +284,27 @@ def test_an_old_checkpoint_that_cannot_be_removed_stays(
     monkeypatch.setattr(storage, "remove", remove_unless_read)
     assert save(output, 2, 4, 6, 8) == []
     assert kept(output) == [2, 6, 8]
+
+
+def save_shards(output: str, weight: torch.Tensor, ranges: list[tuple[int, int]]) -> None:
+    """Save step 1 with one process for each range of the flattened weight."""
+    for rank, (start, end) in enumerate(ranges):
+        shard = TensorShard(weight.flatten()[start:end], start, tuple(weight.shape))
+        with Checkpoints(output, World(rank, len(ranges), torch.device("cpu"), print), str) as saving:
+            saving.save(1, [("weight", shard), ("scale", torch.tensor(0.5))], pa.table({"step": [1]}))
+
+
+def test_one_process_reads_the_shards_of_four(tmp_path: Path) -> None:
+    sharded, whole, weight = str(tmp_path / "sharded"), str(tmp_path / "whole"), torch.rand(2, 5)
+    save_shards(sharded, weight, [(0, 0), (3, 10), (0, 3), (0, 0)])
+    found = read_checkpoint(sharded, 1).tensors
+    assert {name: one.tolist() for name, one in found.items()} == {"weight": weight.tolist(), "scale": 0.5}
+    save(whole, 1)
+    assert [read_receipt(folder_of(run, 1), 0).format for run in (whole, sharded)] == [2, 3]
+
+
+@pytest.mark.parametrize("ranges", [[(0, 5), (6, 10)], [(0, 5), (4, 9)], [(0, 0), (0, 0)]])
+def test_shards_that_do_not_make_up_their_tensor_count_as_damage(tmp_path: Path, ranges: list) -> None:
+    save_shards(str(tmp_path / "run"), torch.rand(2, 5), ranges)
+    with pytest.raises(UserError, match="damaged"):
+        read_checkpoint(str(tmp_path / "run"), 1)

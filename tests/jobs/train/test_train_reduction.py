@@ -73,3 +73,11 @@ def test_a_state_of_release_0_1_1_is_continued_also_past_a_step_that_is_left_out
         assert not math.isfinite(found["next_norms"][0])
         assert found["next_norms"][1] == pytest.approx(expected["next_norms"][1], rel=1e-5)
         assert found["next_sum"] == pytest.approx(expected["next_sum"], rel=1e-6)
+
+
+@pytest.mark.chaos
+@EVERY_ENGINE
+def test_a_checkpoint_holds_the_whole_state_although_nothing_is_gathered(ranks, zero_stage, offload):
+    for found in (rank[f"{zero_stage} {offload}"]["checkpoint"] for rank in ranks):
+        assert found["is_exact"]
+        assert found["collectives"] == 0 < found["gathering"]
