@@ -9,7 +9,7 @@ in `work/` until the output is finished.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from itertools import accumulate
+from itertools import accumulate, pairwise
 from typing import Any
 
 import numpy as np
@@ -45,15 +45,29 @@ def read_chunks(output: Output, name: str, first: int, last: int, count: int) ->
     Raises:
         UserError: the file is missing or damaged.
     """
+    return _read_span(output, name, first, last, count)[0]
+
+
+def read_separate_chunks(output: Output, name: str, first: int, last: int, count: int) -> list[memoryview]:
+    """Read the same bytes as `read_chunks`, with as few requests, and return each chunk separately."""
+    data, offsets = _read_span(output, name, first, last, count)
+    return [memoryview(data)[start:end] for start, end in pairwise(offsets.tolist())]
+
+
+def _read_span(
+    output: Output, name: str, first: int, last: int, count: int
+) -> tuple[bytes, npt.NDArray[Any]]:
+    """Return the bytes of consecutive chunks, and the offsets of the chunks' boundaries in those bytes."""
     uri = storage.join(output.uri, work_file(name))
     head = storage.read_range(uri, _END * first, _END * (last - first + 1))
     if len(head) != _END * (last - first + 1):
         raise _damaged(uri)
-    start, end = (int(value) for value in np.frombuffer(head, "<i8")[[0, -1]])
+    offsets = np.frombuffer(head, "<i8")
+    start, end = int(offsets[0]), int(offsets[-1])
     data = storage.read_range(uri, _END * (count + 1) + start, end - start) if start < end else b""
-    if not 0 <= start <= end or len(data) != end - start:
+    if start < 0 or (offsets[1:] < offsets[:-1]).any() or len(data) != end - start:
         raise _damaged(uri)
-    return data
+    return data, offsets - start
 
 
 def to_chunks(records: Records, owner: npt.NDArray[Any], count: int) -> list[memoryview]:

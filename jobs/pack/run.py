@@ -33,6 +33,7 @@ from nextscale.jobs.pack.inputs import count_documents, find_files
 from nextscale.jobs.pack.plan import Plan, Request, make_plan
 from nextscale.jobs.pack.portions import Mixture
 from nextscale.jobs.pack.records import Cost
+from nextscale.jobs.pack.regroup import plan_shuffle
 from nextscale.jobs.pack.scarce_families import ScarceFamilies, find_scarce_families
 from nextscale.jobs.pack.settings import _COMPOSED, PackSettings
 from nextscale.jobs.pack.show import pack_fill, packer_bars
@@ -155,7 +156,12 @@ def _pack(spec: JobSpec[PackSettings], output: Output, report: Reporter) -> Rece
     buckets = -(-(plan.packs + plan.held_out_packs) // size)
     moving = partial(split, context=context, bucket_packs=size, buckets=buckets)
     steps.do("split", list(enumerate(plan.groups)), moving)
-    writing = partial(write, context=context, buckets=buckets, packs=plan.packs, schema=schema)
+    shuffle = plan_shuffle(output, context.splits, buckets)
+    if tasks := shuffle.list_tasks():
+        steps.do("regroup", tasks, shuffle.regroup)
+    writing = partial(
+        write, context=context, buckets=buckets, packs=plan.packs, schema=schema, width=shuffle.width
+    )
     written = steps.do("packs", range(buckets), writing)
     packs = [entry for one in written for entry in one.files]
     files = [*(entry for one in plan.listed for entry in one.files), *packs]

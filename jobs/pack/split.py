@@ -78,7 +78,19 @@ def decode_rows(data: bytes) -> pa.RecordBatch:
     Raises:
         ValueError: the chunk is damaged.
     """
-    batch = pa.ipc.read_record_batch(pa.py_buffer(data), MOVED_SCHEMA)
+    return _decode(pa.py_buffer(data))
+
+
+def decode_joined_rows(data: bytes) -> list[pa.RecordBatch]:
+    """Deserialise any number of concatenated chunks, as `decode_rows` does for one."""
+    stream, batches = pa.BufferReader(data), []
+    while stream.tell() < len(data):
+        batches.append(_decode(pa.ipc.read_message(stream)))
+    return batches
+
+
+def _decode(message: pa.Buffer | pa.Message) -> pa.RecordBatch:
+    batch = pa.ipc.read_record_batch(message, MOVED_SCHEMA)
     batch.validate(full=True)
     return batch
 

@@ -15,9 +15,9 @@ import pyarrow.compute as pc
 from nextscale.infra.outputs.manifest import Receipt
 from nextscale.jobs.common.formats.schemas import PACKS_SCHEMA
 from nextscale.jobs.common.runtime.units import Unit
-from nextscale.jobs.pack.exchange import read_chunks
 from nextscale.jobs.pack.records import Cost, Floats, Ints
-from nextscale.jobs.pack.split import MOVED_SCHEMA, decode_rows
+from nextscale.jobs.pack.regroup import Shuffle
+from nextscale.jobs.pack.split import MOVED_SCHEMA, decode_joined_rows
 from nextscale.jobs.pack.steps import Context, receipt, unit_name
 
 FILE_PACKS = 256
@@ -39,12 +39,14 @@ def bucket_packs(max_tokens: int) -> int:
     return FILE_PACKS * max(1, BUCKET_TOKENS // (max_tokens * FILE_PACKS))
 
 
-def write(unit: Unit[int], context: Context, buckets: int, packs: int, schema: pa.Schema) -> Receipt:
+def write(
+    unit: Unit[int], context: Context, buckets: int, packs: int, schema: pa.Schema, width: int = 1
+) -> Receipt:
     """Write the Parquet files of one range of consecutive packs (a bucket), with the metadata of `schema`.
 
-    Packs numbered `packs` or higher are held out, and go to separate files.
+    Packs numbered `packs` or higher are held out, and go to separate files. `Shuffle` describes `width`.
     """
-    rows = _read_bucket(context, unit.payload, buckets)
+    rows = _read_bucket(Shuffle(context.output, context.splits, buckets, width), unit.payload)
     numbers = rows["pack"].to_numpy()
     files, held_out = numbers // FILE_PACKS, numbers >= packs
     starts = np.flatnonzero(np.diff(2 * files + held_out, prepend=-1)).tolist()
@@ -74,13 +76,12 @@ def to_packs(rows: pa.Table, cost: Cost) -> pa.Table:
     return pa.Table.from_arrays(arrays, schema=PACKS_SCHEMA)
 
 
-def _read_bucket(context: Context, bucket: int, buckets: int) -> pa.Table:
+def _read_bucket(shuffle: Shuffle, bucket: int) -> pa.Table:
     """Read the document rows of one range of packs (a bucket), sorted by pack and by position in the pack.
 
     The rows are collected from the files of all work units of the split step.
     """
-    names = (unit_name("split", number) for number in range(context.splits))
-    chunks = (read_chunks(context.output, name, bucket, bucket + 1, buckets) for name in names)
-    table = pa.Table.from_batches((decode_rows(chunk) for chunk in chunks if chunk), MOVED_SCHEMA)
+    batches = (one for chunks in shuffle.read_bucket(bucket) for one in decode_joined_rows(chunks))
+    table = pa.Table.from_batches(batches, MOVED_SCHEMA)
     order = pc.sort_indices(table, [("pack", "ascending"), ("place", "ascending")])
     return table.take(order).combine_chunks()

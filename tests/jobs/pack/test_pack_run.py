@@ -34,7 +34,7 @@ from nextscale.jobs.common.formats.token_readers import PackReader
 from nextscale.jobs.common.models.load import load_text, transformer_config
 from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.common.runtime.units import Unit
-from nextscale.jobs.pack import plan, steps, write
+from nextscale.jobs.pack import plan, regroup, steps, write
 from nextscale.jobs.pack.assign import pack_window
 from nextscale.jobs.pack.packers import PACKERS, Limits
 from nextscale.jobs.pack.records import Columns, make_salt
@@ -867,3 +867,26 @@ def test_a_document_that_was_composed_later_of_a_forgotten_edit_is_left_out(pack
     given = {"mixture": {"in_context": 1.0}, "composed": [composed]}
     assert pack(tokens, tmp_path / "a", forgotten=(7,), **given).counts.rejected == {"forgotten": 2}
     assert pack(tokens, tmp_path / "b", forgotten=(6,), **given).counts.kept == 3
+
+
+@pytest.mark.usefixtures("small_units", "one_by_one")
+def test_regrouping_gives_the_same_packs_with_fewer_requests(
+    pack: Pack, write_tokens: WriteTokens, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    assert [regroup.plan_shuffle(Output(uri), 1700, 1700).width for uri in ("/packs", "s3://a/packs")] == [
+        1,
+        41,
+    ]
+    monkeypatch.setattr(plan, "WINDOW_DOCUMENTS", 1000)
+    monkeypatch.setattr(write, "BUCKET_TOKENS", 1)
+    folder = write_tokens("t2i", [list(range(start, start + 14)) for start in range(0, 154, 14)])
+    requests, read_range = Counter[str](), storage.read_range
+    monkeypatch.setattr(
+        storage,
+        "read_range",
+        lambda uri, *span: requests.update(Path(uri).parts[-3:-2]) or read_range(uri, *span),
+    )
+    direct = pack([folder], tmp_path / "direct")
+    monkeypatch.setattr("nextscale.jobs.pack.run.plan_shuffle", lambda *sizes: regroup.Shuffle(*sizes, 4))
+    assert pack([folder], tmp_path / "regrouped") == direct
+    assert requests["regrouped"] < requests["direct"]
