@@ -17,6 +17,7 @@ import pyarrow.compute as pc
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import BASE_FIELDS, PLUGIN_FAILED, SOURCE_CHANGED
 from nextscale.infra.outputs.catalogue import CATALOGUE as CATALOGUE
+from nextscale.infra.outputs.large_tables import merge_sorted
 from nextscale.infra.outputs.manifest import FileEntry, Output, read_manifest, read_table
 from nextscale.jobs.common.runtime.attempts import UNEXPECTED, WORKER_DIED
 from nextscale.jobs.common.vlm.answer_monitor import excerpt
@@ -63,9 +64,9 @@ def with_stage(table: pa.Table, asset: str) -> pa.Table:
     return table.append_column("stage", pa.array([name] * len(table), pa.string()))
 
 
-def merge(tables: list[pa.Table]) -> pa.Table:
+def merge(tables: Iterable[pa.Table]) -> pa.Table:
     """Concatenate tables and sort the rows by source. Columns that a table lacks are filled with nulls."""
-    return pa.concat_tables(tables, promote_options="default").sort_by("source")
+    return merge_sorted(tables, "source")
 
 
 def set_column(table: pa.Table, name: str, values: list[Any], type_: pa.DataType) -> pa.Table:
@@ -120,14 +121,19 @@ def reject_with_copies(table: pa.Table, reasons: list[str | None], details: list
     return reject(table, reasons, details)
 
 
-def read_parts(folder: str, files: Iterable[FileEntry], schema: pa.Schema) -> pa.Table:
+def read_parts(
+    folder: str, files: Iterable[FileEntry], schema: pa.Schema, *, only_usable: bool = False
+) -> pa.Table:
     """Read the Parquet files among `files` into one table with the schema's columns, sorted by source.
 
-    Files that store a VLM's replies are skipped. A column that none of the files has is left out.
+    Files that store a VLM's replies are skipped. A column that none of the files has is left out. With
+    `only_usable`, the rows that have a `reason` are left out too.
     """
     paths = [one.path for one in files if one.path.endswith(".parquet") and not one.path.startswith(REPLIES)]
-    tables = [read_table(storage.join(folder, path), schema.names) for path in paths]
-    return merge(tables or [schema.empty_table()])
+    tables = (read_table(storage.join(folder, path), schema.names) for path in paths)
+    if only_usable:
+        tables = (one.filter(one["reason"].is_null()) for one in tables)
+    return merge(tables if paths else [schema.empty_table()])
 
 
 def unanswered(reply: Reply[Any]) -> dict[str, str]:

@@ -57,7 +57,7 @@ from nextscale.jobs.curate.once import Work, once
 from nextscale.jobs.curate.record_keys import hash_record
 from nextscale.jobs.curate.unchanged import RANGE, Rows, UnchangedFiles, join_rows
 from nextscale.jobs.curate.unchanged import SUFFIX as SUFFIX
-from nextscale.jobs.ingest.sources import AnyRecord, VideoRecord
+from nextscale.jobs.ingest.sources import AnyRecord, Record, VideoRecord
 from nextscale.jobs.ingest.sources.listings.changed_files import is_missing_file, make_changed_record
 from nextscale.jobs.ingest.sources.places import video_of
 from nextscale.jobs.ingest.sources.selection.rows import has_content
@@ -124,9 +124,8 @@ def measure(
     shards = read_shards(folder)
     takedowns = storage.sha256(spec.forgotten) if spec.forgotten and spec.cache else ""
     images = ForgottenImages(read_signatures(spec.forgotten)) if spec.forgotten else None
-    measures = replace(
-        measures, find_earlier=partial(_find_earlier, earlier_row_ranges(spec.earlier), images)
-    )
+    measured = earlier_row_ranges(spec.earlier, is_cheap=measures.record is Record)
+    measures = replace(measures, find_earlier=partial(_find_earlier, measured, images))
     if images:
         measures = replace(measures, row=partial(_measure_unless_forgotten, measures, images))
     units = [Unit(shard.name, shard, max(1, shard.records)) for shard in shards]
@@ -162,8 +161,7 @@ def measure(
 def read_scores(folder: str, schema: pa.Schema, without: tuple[str, ...] = ()) -> pa.Table:
     """Read the stored measures of a drop's usable records (the rows without a reason), sorted by source."""
     files = [file for file in read_manifest(folder).files if file.path.endswith(SUFFIX)]
-    scores = read_parts(folder, files, _drop_fields(schema, without).append(_SPLIT))
-    return scores.filter(scores["reason"].is_null())
+    return read_parts(folder, files, _drop_fields(schema, without).append(_SPLIT), only_usable=True)
 
 
 def read_record_order(folder: str, shard: Shard) -> list[str]:

@@ -8,6 +8,7 @@ files' stamps. A table that a purge has rewritten has another checksum, so its f
 from __future__ import annotations
 
 import hashlib
+from array import array
 from collections.abc import Iterable, Mapping
 from functools import partial
 from typing import Any, NamedTuple
@@ -75,8 +76,8 @@ class UnchangedFiles:
             if file.path.endswith(SUFFIX)
         }
 
-        def read_keys(checksum: str) -> list[int]:
-            return [key for key, _, _ in _read_index(self._folder, checksum).bundles]
+        def read_keys(checksum: str) -> Iterable[int]:
+            return array("Q", (key for key, _, _ in _read_index(self._folder, checksum).bundles))
 
         keys = zip(tables.values(), storage._concurrently(read_keys, tables, self._folder), strict=True)
         self._earlier = Earlier(dict(keys), partial(_load_rows, self._folder, schema))

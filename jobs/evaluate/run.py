@@ -25,6 +25,7 @@ from scipy.stats import binomtest
 from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.outputs.catalogue import CATALOGUE, Counts
+from nextscale.infra.outputs.large_tables import merge_sorted
 from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, Receipt, read_table
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.charts.bars import bar_chart
@@ -140,7 +141,7 @@ def _captions(folders: Sequence[str]) -> list[str]:
     """
     spread = folders[:: math.ceil(len(folders) / CAPTIONS)]
     tables = (read_table(storage.join(one, CATALOGUE), ["sample_id", "status", "text"]) for one in spread)
-    texts = kept_rows(pa.concat_tables(tables)).sort_by("sample_id")["text"].to_pylist()
+    texts = merge_sorted(map(kept_rows, tables), "sample_id")["text"].to_pylist()
     return [text for text, _ in Counter(texts).most_common(CAPTIONS)]
 
 

@@ -9,6 +9,7 @@ Shapes: N is the number of records in the earlier outputs.
 
 from __future__ import annotations
 
+import math
 import tarfile
 from array import array
 from collections import OrderedDict
@@ -39,6 +40,15 @@ _UNREADABLE = (UserError, OSError, ValueError, pa.ArrowException, tarfile.TarErr
 An earlier output may be removed or damaged at any time. Its records are then computed again.
 """
 
+_ROWS_PER_LOOKUP = 256
+"""The number of rows that may be loaded for each lookup of a cheap result, on average.
+
+Loading this many rows takes less time than measuring one small image.
+"""
+
+_FREE_ROWS = 200_000
+"""The number of rows that may be loaded before `_ROWS_PER_LOOKUP` applies."""
+
 
 class Earlier(Generic[T]):
     """An index from 64-bit record keys to results in earlier outputs. It is cheap to send to workers.
@@ -48,14 +58,29 @@ class Earlier(Generic[T]):
             first file is used.
         load: the function that reads a file's results, keyed by record.
         held: the number of loaded files that are cached in memory.
+        is_cheap: whether computing a result again is faster than loading a large file for it. If lookups are
+            scattered over many such files, as after a source was shuffled, some then find nothing.
     """
 
     def __init__(
-        self, keys: Mapping[str, Iterable[int]], load: Callable[[str], Mapping[int, T]], held: int = 4
+        self,
+        keys: Mapping[str, Iterable[int]],
+        load: Callable[[str], Mapping[int, T]],
+        held: int = 4,
+        is_cheap: bool = False,
     ) -> None:
-        parts = [np.fromiter(some, np.uint64) for some in keys.values()]
-        self._keys_N, first_N = np.unique(np.concatenate([np.empty(0, np.uint64), *parts]), return_index=True)
-        self._files_N = np.repeat(np.arange(len(parts), dtype=np.int32), [len(one) for one in parts])[first_N]
+        all_keys, files = array("Q"), array("i")
+        for number, some in enumerate(keys.values()):
+            all_keys.extend(some)
+            files.extend(array("i", [number]) * (len(all_keys) - len(files)))
+        self._keys_N = np.asarray(all_keys)
+        # `np.unique` would make several more copies. The stable sort puts the first file of a key first.
+        self._files_N = np.asarray(files)[self._keys_N.argsort(kind="stable")]
+        self._keys_N.sort()
+        is_first_N = np.ones(len(self._keys_N), bool)
+        is_first_N[1:] = self._keys_N[1:] != self._keys_N[:-1]
+        self._keys_N, self._files_N = self._keys_N[is_first_N], self._files_N[is_first_N]
+        self._row_budget = _FREE_ROWS if is_cheap else math.inf
         self._uris, self._load, self._held = list(keys), load, held
         self._loaded: OrderedDict[str, Mapping[int, T]] = OrderedDict()
 
@@ -68,8 +93,12 @@ class Earlier(Generic[T]):
         if at == len(self._keys_N) or int(self._keys_N[at]) != key:
             return None
         uri = self._uris[self._files_N[at]]
+        self._row_budget += _ROWS_PER_LOOKUP
         if uri not in self._loaded:
+            if self._row_budget < 0:
+                return None
             self._loaded[uri] = _load_or_empty(self._load, uri)
+            self._row_budget -= len(self._loaded[uri])
         self._loaded.move_to_end(uri)
         if len(self._loaded) > self._held:
             self._loaded.popitem(last=False)
@@ -101,17 +130,21 @@ class _LazyRows(Mapping[int, T]):
         return len(self._spans)
 
 
-def earlier_rows(folders: Sequence[str], suffix: str, column: str = "sample_id") -> Earlier[Row]:
+def earlier_rows(
+    folders: Sequence[str], suffix: str, column: str = "sample_id", is_cheap: bool = False
+) -> Earlier[Row]:
     """Index the reusable rows of earlier outputs by a column of ids or checksums.
 
     The index covers the tables in `folders` whose names end in `suffix`. Rows with a `reason`, which were
-    rejected or errored, are left out.
+    rejected or errored, are left out. `Earlier` describes `is_cheap`.
     """
     manifests = ((folder, find_manifest(folder)) for folder in folders)
     uris = [storage.join(folder, path) for folder, one in manifests if one for path in one.paths(suffix)]
     load_keys = partial(_load_or_empty, partial(_index_rows, column=column, columns=[column, "reason"]))
     found = storage._concurrently(lambda uri: array("Q", load_keys(uri)), uris, folders[0]) if uris else []
-    return Earlier(dict(zip(uris, found, strict=True)), partial(_index_rows, column=column))
+    return Earlier(
+        dict(zip(uris, found, strict=True)), partial(_index_rows, column=column), is_cheap=is_cheap
+    )
 
 
 def _index_rows(uri: str, column: str, columns: list[str] | None = None) -> Mapping[int, Row]:
@@ -123,16 +156,16 @@ def _index_rows(uri: str, column: str, columns: list[str] | None = None) -> Mapp
     return _LazyRows(table, spans, itemgetter(0))
 
 
-def earlier_row_ranges(folders: Sequence[str]) -> Earlier[list[Row]]:
+def earlier_row_ranges(folders: Sequence[str], is_cheap: bool = False) -> Earlier[list[Row]]:
     """Index the rows of earlier outputs by the hashes in their receipts' `ROW_RANGES`."""
     keys = {
-        storage.join(folder, f"units/{name}.json"): [
-            key for key, _, _ in receipt.metadata.get(ROW_RANGES, ())
-        ]
+        storage.join(folder, f"units/{name}.json"): array(
+            "Q", (key for key, _, _ in receipt.metadata.get(ROW_RANGES, ()))
+        )
         for folder in folders
         for name, receipt in Output(folder).receipts().items()
     }
-    return Earlier(keys, _read_row_ranges)
+    return Earlier(keys, _read_row_ranges, is_cheap=is_cheap)
 
 
 def _read_row_ranges(receipt_uri: str) -> Mapping[int, list[Row]]:

@@ -16,6 +16,7 @@ import pyarrow as pa
 
 from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.outputs.catalogue import BASE_FIELDS, Counts, count_rows
+from nextscale.infra.outputs.large_tables import merge_sorted
 from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, Receipt, read_manifest
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.formats.tar_reader import CuratedTar
@@ -98,7 +99,7 @@ def _read(folders: list[tuple[str, str]]) -> pa.Table:
         subset = rows["subset"] if "subset" in rows.column_names else [key] * len(rows)
         added = {"subset": subset, "made_by": [key] * len(rows), "folder": [number] * len(rows)}
         tables.append(pa.table(columns | added).cast(_SCHEMA))
-    return pa.concat_tables(tables).sort_by([("folder", "ascending"), ("source", "ascending")])
+    return merge_sorted(tables, "folder", "source")
 
 
 def _reject_beyond(catalogue: pa.Table, quotas: Mapping[str, Quota], seed: int) -> pa.Table:

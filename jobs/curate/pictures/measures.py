@@ -162,7 +162,7 @@ def measures(settings: ScoreSettings, earlier: Sequence[str] = ()) -> Measures[R
 
     A file that one of the `earlier` outputs already contains is not measured again.
     """
-    known = earlier_rows(earlier, SUFFIX, "sha256")
+    known = earlier_rows(earlier, SUFFIX, "sha256", is_cheap=True)
     return Measures(
         Record,
         lambda shard: read_pictures(settings.source, shard, settings.max_bytes),

@@ -7,6 +7,8 @@ drops.
 
 from __future__ import annotations
 
+import pyarrow as pa
+
 from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
@@ -20,16 +22,20 @@ from nextscale.jobs.curate.t2i.score import score_quantiles
 from nextscale.jobs.curate.t2i.settings import FilterSettings
 from nextscale.jobs.curate.t2i.show import show_filtered
 
+_THUMBNAILS = pa.schema(map(SCORES_SCHEMA.field, ("source", "reason", "thumbnail")))
+
 
 def run(spec: JobSpec[FilterSettings], report: Reporter) -> Manifest:
     """Filter and deduplicate the drop's images, and publish the catalogue and contact sheets."""
     folder, wanted = only_input(spec, "t2i/scored"), spec.settings
-    unused = () if wanted.altered_copies else ("thumbnail",)
-    scores = with_scores(read_scores(folder, SCORES_SCHEMA.append(UNPADDED_BOX), unused), spec)
-    catalogue = decide(scores, wanted.filters, wanted.duplicates, wanted.captions, wanted.scores)
+    # The large columns are in memory only during the step that uses them.
+    catalogue = with_scores(read_scores(folder, SCORES_SCHEMA.append(UNPADDED_BOX), ("thumbnail",)), spec)
+    catalogue = in_order(
+        decide(catalogue, wanted.filters, wanted.duplicates, wanted.captions, wanted.scores), HIDDEN
+    )
     if wanted.altered_copies:
-        catalogue = reject_altered_copies(catalogue, wanted.captions, report)
-    catalogue = in_order(catalogue, HIDDEN)
+        catalogue = catalogue.append_column("thumbnail", read_scores(folder, _THUMBNAILS)["thumbnail"])
+        catalogue = in_order(reject_altered_copies(catalogue, wanted.captions, report), HIDDEN)
     show_filtered(Output(spec.output), report, catalogue, folder, sorted(wanted.scores))
     kept = kept_rows(catalogue)
     figures = {

@@ -19,6 +19,7 @@ from nextscale.infra.files.storage import FileInfo
 from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.outputs.catalogue import BASE_FIELDS, CATALOGUE, PLUGIN_FAILED, Counts, count_rows
 from nextscale.infra.outputs.document import Family, sample_id
+from nextscale.infra.outputs.large_tables import merge_sorted
 from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, Receipt, read_table
 from nextscale.infra.plugins.host import Host, PluginError
 from nextscale.infra.reporter import Reporter
@@ -53,7 +54,7 @@ def run(spec: JobSpec[FetchSettings], report: Reporter) -> Manifest:
     lists = [
         read_table(storage.join(output.uri, one.path)) for one in published if one.path.endswith(_LISTED)
     ]
-    catalogue = pa.concat_tables(lists).sort_by("source")
+    catalogue = merge_sorted(lists, "source")
     made = [
         one
         for pair in zip(shards, receipts, strict=True)

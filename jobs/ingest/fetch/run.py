@@ -21,6 +21,7 @@ from nextscale.infra.files import storage
 from nextscale.infra.files.storage import FileInfo
 from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.outputs.catalogue import CATALOGUE, count_rows
+from nextscale.infra.outputs.large_tables import merge_sorted
 from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, Receipt, read_table
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.charts.bars import bar_chart
@@ -62,7 +63,7 @@ def run(spec: JobSpec[FetchSettings], report: Reporter) -> Manifest:
     published = [file for receipt in receipts for file in receipt.files]
     ledgers = [storage.join(output.uri, file.path) for file in published if file.path.endswith(LEDGER)]
     # Units that an earlier release finished lack the column `hosts`.
-    catalogue = pa.concat_tables(map(read_table, ledgers), promote_options="default").sort_by("source")
+    catalogue = merge_sorted(map(read_table, ledgers), "source")
     links = _list_links(output, published, catalogue)
     _require_network(spec, shards, links)
     made = [

@@ -19,6 +19,7 @@ import torch
 from torch import Tensor
 
 from nextscale.infra.files import storage
+from nextscale.infra.outputs.large_tables import merge_sorted
 from nextscale.infra.outputs.manifest import read_table
 from nextscale.infra.outputs.splits import SPLIT
 from nextscale.jobs.common.media.images import fit
@@ -56,11 +57,12 @@ def find_captioned(drops: Sequence[Drop], limit: int) -> Captioned:
 
     The result does not depend on the order of the drops.
     """
-    kept = pa.concat_tables([_catalogue(drop) for drop in drops])
-    captioned = kept.filter(pc.not_equal(pc.utf8_trim_whitespace(kept["caption"]), ""))
-    rows = captioned.sort_by([("sample_id", "ascending"), ("source", "ascending")])
-    used = rows.slice(0, limit)
-    return Captioned(used, len(kept) - len(rows), len(rows) - len(used))
+    used, images, captions = pa.table({}), 0, 0
+    for kept in map(_catalogue, drops):
+        captioned = kept.filter(pc.not_equal(pc.utf8_trim_whitespace(kept["caption"]), ""))
+        used = merge_sorted([used, captioned], "sample_id", "source").slice(0, limit)
+        images, captions = images + len(kept), captions + len(captioned)
+    return Captioned(used, images - captions, captions - len(used))
 
 
 @dataclass(frozen=True)
