@@ -13,8 +13,10 @@ from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import Any
+from typing import Any, NamedTuple
 
+import numpy as np
+import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
@@ -89,14 +91,46 @@ def with_offsets(catalogue: pa.Table) -> pa.Table:
     return catalogue.append_column("offset", pa.array(column, pa.int64()))
 
 
-def images_in(folder: str) -> list[PictureRef]:
-    """Return a reference to every image in the tars of a finished output folder, in no particular order.
+class ImageGroup(NamedTuple):
+    """The strings that many images' references share. `member` is the name in the tar, split at the id."""
+
+    member: tuple[str, ...]
+    tar: str
+    split: str | None
+
+
+IMAGE_NUMBERS = np.dtype(
+    [("sample_id", "u8"), ("offset", "i8"), ("bytes", "i8"), ("width", "i4"), ("height", "i4")]
+)
+"""The numeric fields of a `PictureRef`."""
+
+
+def group_images(folder: str) -> Iterator[tuple[ImageGroup, npt.NDArray[np.void]]]:
+    """Yield every image in the tars of a finished output folder, as groups with arrays of `IMAGE_NUMBERS`.
 
     Raises:
         UserError: the catalogue, or a tar that had to be scanned, is damaged.
     """
-    rows = _read_kept_rows(folder, documents=False)
-    return _refs(folder, rows) if rows is not None else [ref for ref, _ in _walk_tars(folder)]
+    names, rows = IMAGE_NUMBERS.names or (), _read_kept_rows(folder, documents=False)
+    if rows is None:
+        paths = read_manifest(folder).paths(".tar")
+        for groups in storage._concurrently(partial(_group_tar, folder), paths, folder):
+            yield from groups.items()
+        return
+    keys = [name for name in ("unit", "format", SPLIT) if name in rows.column_names]
+    grouped = rows.group_by(keys, use_threads=False).aggregate([(name, "list") for name in names])
+    for at, key in enumerate(grouped.select(keys).to_pylist()):
+        columns = [grouped[f"{name}_list"][at].values.to_numpy() for name in names]
+        group = ImageGroup(("", f".0.{key['format']}"), _tar(folder, key["unit"]), key.get(SPLIT))
+        yield group, np.asarray(np.rec.fromarrays(columns, IMAGE_NUMBERS))
+
+
+def _group_tar(folder: str, path: str) -> dict[ImageGroup, npt.NDArray[np.void]]:
+    found = defaultdict(list)
+    for ref, _ in _walk(folder, None, path):
+        group = ImageGroup(tuple(ref.member.split(format_id(ref.sample_id))), ref.tar, ref.split)
+        found[group].append((ref.sample_id, ref.offset, ref.bytes, ref.width, ref.height))
+    return {group: np.array(rows, IMAGE_NUMBERS) for group, rows in found.items()}
 
 
 def documents_in(

@@ -32,7 +32,7 @@ from nextscale.jobs.common.models.load import load_tokenizer
 from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.tokenize.tokenizer.dataset import (
     Pictures,
-    find_pictures,
+    find_first_images,
     hold_out_images,
     list_curated_folders,
 )
@@ -105,7 +105,7 @@ class _Assessment:
         levels = {name: level.schedules() for name, level in self._settings.levels.items()}
         # Sort the levels by resolution, regardless of their order in the recipe.
         self._levels = dict(sorted(levels.items(), key=lambda named: named[1][0].tokens))
-        self._pictures = Pictures(find_pictures(list_curated_folders(spec.inputs)), self._device)
+        self._pictures = Pictures(find_first_images(list_curated_folders(spec.inputs)), self._device)
         _, held_out = hold_out_images(self._pictures.refs)
         self.stages = [stage for stage in STAGES if f"tokenizer/{stage}" in spec.inputs]
         # A pretrained tokenizer has not been trained on any of the images, so all of them can be used.

@@ -1,13 +1,14 @@
 """Provide random access to the curated images of all drops, decoded and cropped to a schedule.
 
 The held-out split and the batch of each step are pure functions of the sample ids and a seed. An image's
-"number" is its index in the list from `find_pictures`.
+"number" is its index in an `ImageTable`, or in the list from `find_pictures`.
 
 Shapes: B batch, 3 channels, H W pixels of the schedule.
 """
 
 from __future__ import annotations
 
+from array import array
 from collections import defaultdict
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from dataclasses import dataclass
@@ -28,10 +29,12 @@ from nextscale.jobs.common.media.images import DecodeError, decode, fit_to
 from nextscale.jobs.common.media.tensors import to_floats
 from nextscale.jobs.common.runtime.prefetch import load_ahead, spare_cores
 from nextscale.jobs.curate.t2i.tar_offsets import PictureRef as PictureRef
-from nextscale.jobs.curate.t2i.tar_offsets import documents_in, images_in
+from nextscale.jobs.curate.t2i.tar_offsets import documents_in
+from nextscale.jobs.tokenize.tokenizer.image_table import ImageTable
 from nextscale.model.scales import ScaleSchedule, nearest
 
 T = TypeVar("T")
+Indices = npt.NDArray[np.int64]
 
 CACHE_BYTES = 512 * 2**20
 """The size in bytes of each process's cache of decoded images. Other images are decoded at every use."""
@@ -57,7 +60,16 @@ def list_curated_folders(inputs: Mapping[str, Sequence[str]]) -> list[str]:
 
 def find_pictures(folders: Sequence[str]) -> list[PictureRef]:
     """Return references to all images in the given outputs of curated documents, sorted by sample id."""
-    return sorted((ref for folder in folders for ref in images_in(folder)), key=_order)
+    return list(ImageTable(folders))
+
+
+def find_first_images(folders: Sequence[str], training: int = 0) -> ImageTable:
+    """Return a subset of the curated images whose size does not grow with the dataset.
+
+    `hold_out_images` finds the same held-out images in the subset as in the whole dataset, and the same first
+    `training` images for training.
+    """
+    return ImageTable(folders, max(training + HELD_OUT_MOST, round(HELD_OUT_MOST / HELD_OUT_SHARE)))
 
 
 def find_documents(folders: Sequence[str], keep: Callable[[Document], T]) -> list[tuple[PictureRef, T]]:
@@ -149,14 +161,28 @@ def hold_out(sample_ids: Sequence[int], splits: Sequence[str | None] = ()) -> tu
     If `splits` has validation images, up to `HELD_OUT_MOST` of those are held out instead, and the others are
     in neither list.
     """
-    validation = [number for number, split in enumerate(splits) if split == VALIDATION]
-    training = [number for number, split in enumerate(splits) if split in (None, TRAIN)]
-    if validation and training:
-        return training, sorted(sorted(validation, key=lambda number: sample_ids[number])[:HELD_OUT_MOST])
-    wanted = round(HELD_OUT_SHARE * len(sample_ids))
-    count = min(max(wanted, HELD_OUT_LEAST), HELD_OUT_MOST, len(sample_ids) // 2)
-    by_id = sorted(range(len(sample_ids)), key=lambda number: sample_ids[number])
-    return sorted(by_id[count:]), sorted(by_id[:count])
+    is_training = np.array([split in (None, TRAIN) for split in splits], bool)
+    is_validation = np.array([split == VALIDATION for split in splits], bool)
+    training, held_out = _split_indices(np.array(sample_ids, np.uint64), is_training, is_validation)
+    return training.tolist(), held_out.tolist()
+
+
+def hold_out_table(images: ImageTable) -> tuple[Indices, list[int]]:
+    """Split the indices of a table's images as `hold_out` does, with the training indices in an array."""
+    training, held_out = _split_indices(
+        images.rows_N["sample_id"], images.is_in(None, TRAIN), images.is_in(VALIDATION)
+    )
+    return training, held_out.tolist()
+
+
+def _split_indices(
+    ids: npt.NDArray[np.uint64], is_training: npt.NDArray[np.bool_], is_validation: npt.NDArray[np.bool_]
+) -> tuple[Indices, Indices]:
+    by_id = ids.argsort(kind="stable")
+    if is_validation.any() and is_training.any():
+        return np.flatnonzero(is_training), np.sort(by_id[is_validation[by_id]][:HELD_OUT_MOST])
+    count = min(max(round(HELD_OUT_SHARE * len(ids)), HELD_OUT_LEAST), HELD_OUT_MOST, len(ids) // 2)
+    return np.sort(by_id[count:]), np.sort(by_id[:count])
 
 
 def hold_out_images(refs: Sequence[PictureRef]) -> tuple[list[int], list[int]]:
@@ -183,10 +209,15 @@ def to_buckets(
 ) -> list[Bucket]:
     """Group the images with the given indices into buckets, by the schedule closest to their aspect ratio."""
     find = cache(partial(nearest, schedules))  # there are far fewer distinct sizes than images
-    found: defaultdict[str, list[int]] = defaultdict(list)
-    for number in numbers:
-        found[find(refs[number].width, refs[number].height).name].append(number)
-    return [Bucket(s, np.array(found[s.name]), batch_size) for s in schedules if s.name in found]
+    found: defaultdict[str, array[int]] = defaultdict(lambda: array("q"))
+    sizes = (
+        refs.iter_sizes(numbers)
+        if isinstance(refs, ImageTable)
+        else ((one, refs[one].width, refs[one].height) for one in numbers)
+    )
+    for number, width, height in sizes:
+        found[find(width, height).name].append(number)
+    return [Bucket(s, np.asarray(found[s.name]), batch_size) for s in schedules if s.name in found]
 
 
 class BatchOrder:
@@ -202,7 +233,9 @@ class BatchOrder:
         self._seed = seed
         largest = max(bucket.batch_size for bucket in self.buckets)
         starts = [range(0, len(bucket.numbers), largest) for bucket in self.buckets]
-        self._places = np.array([(number, start) for number, found in enumerate(starts) for start in found])
+        self._places = np.fromiter(
+            ((number, start) for number, found in enumerate(starts) for start in found), (np.int64, 2)
+        )
         self._shuffled = lru_cache(maxsize=2)(self._shuffle)  # prefetching can span two epochs
 
     def batch(self, step: int) -> Batch:

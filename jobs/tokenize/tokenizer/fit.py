@@ -25,7 +25,7 @@ from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.tokenize.tokenizer.dataset import (
     Batch,
     Pictures,
-    find_pictures,
+    find_first_images,
     hold_out_images,
     list_curated_folders,
 )
@@ -53,7 +53,9 @@ def run(spec: JobSpec[CodebookSettings], report: Reporter) -> Manifest:
     settings, runner = spec.settings, Runner.of(spec)
     config = autoencoder_config(settings.autoencoder, settings.codebook_size)
     schedule = nearest(settings.level.schedules(), 1, 1)
-    pictures = Pictures(find_pictures(list_curated_folders(spec.inputs)), runner.device)
+    # `require_images` allows for half of the images to be held out.
+    images = find_first_images(list_curated_folders(spec.inputs), 2 * sample_size(config, schedule))
+    pictures = Pictures(images, runner.device)
     require_images(len(pictures.refs), config, schedule)
     training, _ = hold_out_images(pictures.refs)
     # Sample ids are hashes, so the first images are a random sample.

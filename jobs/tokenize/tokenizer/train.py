@@ -6,10 +6,11 @@ Shapes: B batch, 3 channels, H W pixels, V codebook rows.
 from __future__ import annotations
 
 import math
-from collections.abc import Generator, Iterator, Sequence
+from collections.abc import Generator, Iterator
 from functools import partial
 from typing import Any
 
+import numpy as np
 import torch
 from torch import Tensor, nn
 from torch.nn.parallel import DistributedDataParallel
@@ -28,14 +29,15 @@ from nextscale.jobs.tokenize.tokenizer.dataset import (
     Batch,
     BatchOrder,
     Bucket,
+    Indices,
     Pictures,
     decoding_workers,
-    find_pictures,
-    hold_out_images,
+    hold_out_table,
     to_buckets,
 )
 from nextscale.jobs.tokenize.tokenizer.faces import faces_by_member
 from nextscale.jobs.tokenize.tokenizer.gradient import GradientAccumulator
+from nextscale.jobs.tokenize.tokenizer.image_table import ImageTable
 from nextscale.jobs.tokenize.tokenizer.settings import TokenizerSettings
 from nextscale.jobs.tokenize.tokenizer.start import build, configure, require_start, start
 from nextscale.jobs.train.checkpoints import Checkpoints
@@ -159,8 +161,9 @@ class _Trainer:
     def __init__(self, world: World, task: Task[TokenizerSettings]) -> None:
         self._world, self._task = world, task
         self._settings, self._stage = task.settings.tokenizer, task.settings.stage
-        self._pictures = Pictures(find_pictures(task.inputs["t2i/captioned"]), world.device)
-        numbers, self._held_out = hold_out_images(self._pictures.refs)
+        images = ImageTable(task.inputs["t2i/captioned"])
+        self._pictures = Pictures(images, world.device)
+        numbers, self._held_out = hold_out_table(images)
         self._trained = len(numbers)
         self._order = BatchOrder(self._buckets(numbers), task.seed)
         losses = build(task, world.device)
@@ -188,12 +191,12 @@ class _Trainer:
             checkpoint_blocks(self._tokenizer)
         self.checkpoints = Checkpoints(task.output, world, lambda _: task.origin)
 
-    def _buckets(self, numbers: Sequence[int]) -> list[Bucket]:
+    def _buckets(self, numbers: Indices) -> list[Bucket]:
         """Group the training images into buckets at every level, oversampling faces (paper 3.1)."""
         faces = faces_by_member(self._task.inputs.get("tokenizer/faces", []))
         refs, often = self._pictures.refs, self._settings.face_oversampling
         times = (often if (refs[n].sample_id, refs[n].member) in faces else 1 for n in numbers)
-        shown = [number for number, count in zip(numbers, times, strict=True) for _ in range(count)]
+        shown = numbers.repeat(np.fromiter(times, np.int64)) if faces else numbers
         levels = self._task.settings.levels
         sizes = self._settings.batch_sizes(levels)
         return [

@@ -24,7 +24,7 @@ from nextscale.jobs.curate.t2i.main_subject.attention import SubjectFinder, find
 from nextscale.jobs.curate.t2i.main_subject.crop import crop_original
 from nextscale.jobs.curate.t2i.main_subject.typical import MIN_PROMINENCE, measure_typicality, split_quota
 from nextscale.jobs.curate.t2i.settings import T2ICuration
-from nextscale.jobs.curate.t2i.tar_offsets import images_in
+from nextscale.jobs.tokenize.tokenizer.dataset import find_pictures
 from nextscale.jobs.tokenize.tokenizer.settings import Level
 
 
@@ -145,7 +145,7 @@ def test_a_run_crops_the_subjects_and_rejects_the_odd_photo(published, tmp_path,
     assert rows["daisy/no-flower.png"]["reason"] == "atypical"
     assert all(row["reason"] != "atypical" for source, row in rows.items() if source.startswith("few/"))
     (folder,) = project.folders("t2i/captioned")
-    sizes = {image.sample_id: (image.width, image.height) for image in images_in(folder)}
+    sizes = {image.sample_id: (image.width, image.height) for image in find_pictures([folder])}
     daisies = [(rows[f"daisy/{number}.jpg"], centre) for number, centre in enumerate(CENTRES)]
     cropped = [(row, centre) for row, centre in daisies if row["crop_side"]]
     assert len(cropped) >= 4, "DINOv2 finds most of these drawings, though less clearly than photos"
@@ -163,7 +163,7 @@ def test_a_run_crops_the_subjects_and_rejects_the_odd_photo(published, tmp_path,
     whole = start_project(tmp_path, published(DINOV2), crop=False)
     assert "t2i/located" in [one.asset for one in whole.run("t2i/captioned").outputs if one.reused]
     (folder,) = whole.folders("t2i/captioned")
-    assert sum((image.width, image.height) == (360, 240) for image in images_in(folder)) == 7
+    assert sum((image.width, image.height) == (360, 240) for image in find_pictures([folder])) == 7
 
     assert "No photo is kept" not in capfd.readouterr().err
     start_project(tmp_path, published(DINOV2), max_images=1).run("t2i/typical")
@@ -180,7 +180,9 @@ def test_a_photo_with_its_own_caption_is_cropped_only_on_request(published, tmp_
     def count_crops(**section):
         project = start_project(tmp_path, published(DINOV2), **section)
         project.run("t2i/captioned")
-        return sum(image.width == image.height for image in images_in(project.folders("t2i/captioned")[0]))
+        return sum(
+            image.width == image.height for image in find_pictures([project.folders("t2i/captioned")[0]])
+        )
 
     assert count_crops() == 0
     assert count_crops(crop_captioned=True) >= 4

@@ -21,10 +21,10 @@ from nextscale.jobs.curate.pictures.settings import Duplicates, Filters
 from nextscale.jobs.curate.scores.inputs import read_items
 from nextscale.jobs.curate.scores.settings import PerRecordSettings
 from nextscale.jobs.curate.t2i.settings import T2ICuration
-from nextscale.jobs.curate.t2i.tar_offsets import images_in
 from nextscale.jobs.ingest.sources import Record
 from nextscale.jobs.ingest.sources.settings import FolderSource
 from nextscale.jobs.ingest.sources.shards import read_shards
+from nextscale.jobs.tokenize.tokenizer.dataset import find_pictures
 
 
 def photo(width, height, seed=0):
@@ -160,7 +160,7 @@ def test_documents_and_scores_never_see_the_bars(tmp_path, ray_session):
     assert found["a.jpg"][1] == files["a"]
     assert [decode(found[name][1]).size for name in ("b.jpg", "c.jpg")] == [(256, 168)] * 2
     assert np.asarray(decode(found["b.jpg"][1]))[[0, -1]].mean() < 200
-    assert sorted(ref.bytes for ref in images_in(folders["captioned"])) == sorted(
+    assert sorted(ref.bytes for ref in find_pictures([folders["captioned"]])) == sorted(
         len(one[1]) for one in found.values()
     )
 
