@@ -9,6 +9,7 @@ Shapes: P packs.
 
 from __future__ import annotations
 
+from array import array
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
@@ -58,7 +59,7 @@ class Reading:
 
     def list_read_packs(self) -> list[int]:
         """Return the numbers of the packs that the training read at least once."""
-        return next(([self.numbers[at] for at in sorted(order_P)] for _, order_P in self._iter_epochs()), [])
+        return next(([self.numbers[at] for at in np.sort(order_P)] for _, order_P in self._iter_epochs()), [])
 
     def _iter_epochs(self) -> Iterator[tuple[int, npt.NDArray[np.int64]]]:
         """Yield the number of packs that were read before each epoch, and the indices that it read."""
@@ -83,7 +84,7 @@ def find_reading(training: Place, recipe: Recipe | None, packs: Place | None) ->
     if is_legacy_version(training.version) or is_legacy_version(packs.version):
         return None
     tables = (read_table(storage.join(packs.folder, path), ["pack"]) for path in files(packs, PACKS))
-    numbers = [number for table in tables for number in table["pack"].to_pylist()]
+    numbers = array("i", (number for table in tables for number in table["pack"].to_pylist()))
     steps = (
         training.manifest.metadata.get("steps")
         if training.manifest

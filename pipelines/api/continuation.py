@@ -21,7 +21,7 @@ from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.infra.system.terminal_text import printable
 from nextscale.jobs.train.checkpoint_files import folder_of, read_receipt
 from nextscale.pipelines.api.build import RunResult, SharedData, build, build_experiment
-from nextscale.pipelines.workspace.data_differences import compare_data, describe_differences
+from nextscale.pipelines.workspace.data_differences import compare_data
 from nextscale.pipelines.workspace.drafting import adopt_recipe
 from nextscale.pipelines.workspace.fit import draft_with_fit
 from nextscale.pipelines.workspace.home import Workspace
@@ -158,11 +158,10 @@ def _require_same_tokenizer(model: StoredModel, workspace: Workspace, data: Shar
 
 def _print_changes(model: StoredModel, workspace: Workspace, packs: Place | None) -> None:
     old, new = (find_packed_data(workspace, one) for one in (model.packs, packs.folder if packs else None))
-    lines = (
-        describe_differences(compare_data(old, new))
-        if old and new
-        else ["unknown, since its data was removed"]
-    )
+    lines = ["unknown, since its data was removed"]
+    if old and new:
+        with compare_data(old, new) as comparison:
+            lines = comparison.describe()
     print(f"changes in the data since {model.name}:", file=sys.stderr)
     for line in lines:
         print(f"  {printable(line)}", file=sys.stderr, flush=True)

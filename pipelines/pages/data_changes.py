@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections import defaultdict
 from dataclasses import dataclass
 from typing import Annotated
 
@@ -54,15 +53,13 @@ def changes(
         for one in named
     ]
     old, new = (find_packed_data(workspace, one.packs) for one in models)
-    groups = defaultdict(list)
-    for one in compare_data(old, new) if old and new else ():
-        groups[one.change].append(one)
+    counts, shown = dict[Change, int](), list[Difference]()
+    if old and new:
+        with compare_data(old, new) as comparison:
+            counts, shown = comparison.count_changes(), comparison.read_page((page - 1) * _PAGE, _PAGE)
     records = {
-        kind: [
-            _describe(home, models[bool(one.after)].name, one)
-            for one in some[(page - 1) * _PAGE : page * _PAGE]
-        ]
-        for kind, some in groups.items()
+        kind: [_describe(home, models[bool(one.after)].name, one) for one in shown if one.change == kind]
+        for kind in counts
         if change in (None, kind)
     }
     query = {"first": first, "second": second}
@@ -70,7 +67,7 @@ def changes(
         "data_changes",
         unknown=[one.title for one, data in zip(models, (old, new), strict=True) if not data],
         inherited={one.title: own.title for one, own in zip(named, models, strict=True) if one is not own},
-        counts={kind: len(some) for kind, some in groups.items()},
+        counts=counts,
         records=records,
         titles=[one.title for one in models],
         query=query,

@@ -2,24 +2,32 @@
 
 A photo with an edited caption is one changed record, although its document has a new sample id. A video
 counts once for all its clips, and a photo once for all documents made from it. A new name is no change.
+
+The comparison reads one output at a time into a temporary DuckDB database, which joins them out of core. The
+database has a hash in place of each document's texts. In its tables, `side` is 0 for the old data and 1 for
+the new data, and `output` is an index into that side's `documents`.
 """
 
 from __future__ import annotations
 
-from collections import defaultdict
-from collections.abc import Collection, Sequence
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import Literal, get_args
+from itertools import groupby
+from tempfile import TemporaryDirectory
+from typing import Any, Literal, get_args
 
+import duckdb
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
 from nextscale.assets.home.locate import Place
+from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.manifest import read_table
-from nextscale.pipelines.workspace.document_texts import SCHEMA, read_document_texts
+from nextscale.pipelines.workspace.document_texts import read_document_texts
 from nextscale.pipelines.workspace.model_data import PackedData
 
 Change = Literal["added", "removed", "changed"]
@@ -33,6 +41,41 @@ _DERIVED = r"(#t=[0-9.]+-[0-9.]+|#edit-[0-9]+|#in-context)+$"
 
 _MAX_NAMED = 3
 
+_LIMITS = {"memory_limit": "400MB", "threads": 2, "preserve_insertion_order": False}
+
+_TABLES = """
+CREATE TABLE usable (side TINYINT, sample_id UBIGINT, is_held_out BOOLEAN);
+CREATE TABLE shared (output INTEGER, sample_id UBIGINT);
+CREATE TABLE listed (
+    side TINYINT, output INTEGER, position INTEGER, sample_id UBIGINT, record VARCHAR, content UHUGEINT
+);
+"""
+
+_AFFECTED_OUTPUTS = """
+SELECT DISTINCT output FROM shared
+SEMI JOIN (SELECT sample_id FROM usable GROUP BY ALL HAVING min(side) = max(side)) USING (sample_id)
+"""
+
+# A record that keeps some of its documents has changed. The rows of a table move when one is removed, so the
+# same name on the other side is not enough.
+_COMPARE = """
+CREATE VIEW documents AS FROM listed SEMI JOIN usable USING (side, sample_id);
+CREATE TABLE unmatched AS SELECT content FROM documents GROUP BY ALL HAVING min(side) = max(side);
+CREATE TABLE missing AS
+    SELECT side, output, position, record, bool_or(is_held_out) AS is_held_out
+    FROM listed SEMI JOIN unmatched USING (content) JOIN usable USING (side, sample_id) GROUP BY ALL;
+CREATE TABLE staying AS
+    SELECT DISTINCT record, true AS stays
+    FROM listed SEMI JOIN missing USING (side, record) ANTI JOIN unmatched USING (content)
+    SEMI JOIN usable USING (side, sample_id);
+CREATE TABLE records AS
+    SELECT record,
+        CASE WHEN min(side) < max(side) OR bool_or(stays) THEN 'changed'
+            WHEN min(side) = 1 THEN 'added' ELSE 'removed' END AS change,
+        bool_or(side = 0 AND NOT is_held_out) AND bool_or(side = 1 AND is_held_out) AS is_newly_held_out
+    FROM missing LEFT JOIN staying USING (record) GROUP BY record;
+"""
+
 
 @dataclass(frozen=True)
 class StoredDocument:
@@ -42,7 +85,6 @@ class StoredDocument:
     tar: str
     sample_id: int
     texts: list[str]
-    is_held_out: bool
 
 
 @dataclass(frozen=True)
@@ -56,96 +98,116 @@ class Difference:
     after: list[StoredDocument]
 
 
-def compare_data(old: PackedData, new: PackedData) -> list[Difference]:
-    """Return the records that the new data has gained, lost or changed, sorted by family and name.
+@dataclass(frozen=True)
+class DataComparison:
+    """The records that the new data has gained, lost or changed, sorted by family and name."""
+
+    _database: duckdb.DuckDBPyConnection
+    _sides: tuple[PackedData, PackedData]
+
+    def count_changes(self) -> dict[Change, int]:
+        """Return the number of records for each kind of change that occurs."""
+        return dict(self._database.execute("SELECT change, count(*) FROM records GROUP BY ALL").fetchall())
+
+    def describe(self) -> list[str]:
+        """Return a line for each kind of change, with the number of records and the first names."""
+        conditions = {kind: f"change = '{kind}'" for kind in get_args(Change)}
+        conditions["changed and now held out, so that the held-out loss may be too low"] = "is_newly_held_out"
+        lines = []
+        for kind, condition in conditions.items():
+            query = f"SELECT count(*), min(record, {_MAX_NAMED}) FROM records WHERE {condition}"
+            ((count, first),) = self._database.execute(query).fetchall()
+            if count:
+                names = ", ".join(one.partition("/")[2] for one in first) + ", ..." * (count > _MAX_NAMED)
+                lines.append(f"{count:,} record{'s' * (count > 1)} {kind}: {names}")
+        return lines or ["none in the images and texts of this stage"]
+
+    def read_page(self, start: int, number: int) -> list[Difference]:
+        """Return up to `number` records of each kind of change, skipping the first `start` of each kind."""
+        query = (
+            "SELECT side, output, position, record, change FROM missing "
+            "JOIN (FROM records WHERE change = ? ORDER BY record LIMIT ? OFFSET ?) USING (record)"
+        )
+        kinds = [kind for kind, count in self.count_changes().items() if start < count]
+        rows = (
+            row for kind in kinds for row in self._database.execute(query, [kind, number, start]).fetchall()
+        )
+        found = dict[str, Difference]()
+        for (side, output), own in groupby(sorted(rows), lambda row: row[:2]):
+            place = self._sides[side].documents[output]
+            texts = _read_texts(place).drop_columns("source")
+            for _, _, position, record, change in own:
+                family, _, source = record.partition("/")
+                one = found.setdefault(record, Difference(change, family, source, [], []))
+                (document,) = texts.slice(position, 1).to_pylist()
+                (one.after if side else one.before).append(StoredDocument(place, **document))
+        return [found[record] for record in sorted(found)]
+
+
+@contextmanager
+def compare_data(old: PackedData, new: PackedData) -> Iterator[DataComparison]:
+    """Compare two sets of data, and yield the result, which is valid until the block ends.
 
     Documents that extraction or packing has rejected are not part of the data.
+
+    Raises:
+        UserError: the temporary folder has no room for the comparison.
     """
-    usable = [_read_usable(one) for one in (old, new)]
-    skipped = _find_unchanged_outputs(old, new, *(one["sample_id"] for one in usable))
-    first, second = _read_documents(old, usable[0], skipped), _read_documents(new, usable[1], skipped)
-    before, after = _group_missing(old, first, second), _group_missing(new, second, first)
-    # A record that keeps some of its documents has changed. The rows of a table move when one is removed, so
-    # the same name on the other side is not enough.
-    staying = _find_staying(first, second, before) | _find_staying(second, first, after)
-    found = []
-    for name in sorted(before.keys() | after.keys()):
-        lost, gained = before.get(name, []), after.get(name, [])
-        change: Change = (
-            "changed" if (lost and gained) or name in staying else "added" if gained else "removed"
-        )
-        family, _, source = name.partition("/")
-        found.append(Difference(change, family, source, lost, gained))
-    return found
+    with TemporaryDirectory(prefix="nextscale-compare-") as folder:
+        config: dict[str, Any] = _LIMITS | {"temp_directory": folder, "autoinstall_known_extensions": False}
+        try:
+            with duckdb.connect(config=config) as database:
+                database.execute(f"SET enable_progress_bar = false; {_TABLES}")
+                _load_usable(database, (old, new))
+                _load_documents(database, (old, new), _find_unchanged_outputs(database, old, new))
+                database.execute(_COMPARE)
+                yield DataComparison(database, (old, new))
+        except (duckdb.IOException, duckdb.OutOfMemoryException) as error:
+            what = f"the data could not be compared ({str(error).splitlines()[0]})"
+            raise UserError(what, folder, "Set TMPDIR to a disk with more free space") from error
 
 
-def describe_differences(differences: Sequence[Difference]) -> list[str]:
-    """Return a line for each kind of change, with the number of records and the first names."""
-    groups: dict[str, list[str]] = {
-        kind: [one.source for one in differences if one.change == kind] for kind in get_args(Change)
-    }
-    groups["changed and now held out, so that the held-out loss may be too low"] = [
-        one.source
-        for one in differences
-        if any(not old.is_held_out for old in one.before) and any(new.is_held_out for new in one.after)
-    ]
-    lines = [
-        f"{len(names):,} record{'s' * (len(names) > 1)} {kind}: {', '.join(names[:_MAX_NAMED])}"
-        + ", ..." * (len(names) > _MAX_NAMED)
-        for kind, names in groups.items()
-        if names
-    ]
-    return lines or ["none in the images and texts of this stage"]
+def _insert(database: duckdb.DuckDBPyConnection, query: str, rows: pa.Table, *values: object) -> None:
+    """Run a query that reads an Arrow table under the name `given`."""
+    database.register("given", rows).execute(query, values).unregister("given")
 
 
-def _read_usable(data: PackedData) -> pa.Table:
-    table = data.read_catalogue("sample_id", "reason")
-    return table.filter(pc.is_in(table["reason"], _USABLE))
+def _load_usable(database: duckdb.DuckDBPyConnection, sides: Sequence[PackedData]) -> None:
+    for side, data in enumerate(sides):
+        for rows in data.iter_catalogue("sample_id", "reason"):
+            rows = rows.filter(pc.is_in(rows["reason"], _USABLE))
+            rows = rows.append_column("is_held_out", pc.is_in(rows["reason"], pa.array(_HELD_OUT)))
+            _insert(database, "INSERT INTO usable SELECT ?, sample_id, is_held_out FROM given", rows, side)
 
 
 def _find_unchanged_outputs(
-    old: PackedData, new: PackedData, had: pa.ChunkedArray, has: pa.ChunkedArray
+    database: duckdb.DuckDBPyConnection, old: PackedData, new: PackedData
 ) -> set[str]:
-    """Return the folders of the outputs from which both sides use the same documents, given their ids."""
-    differing = pa.array(np.setxor1d(had.to_numpy(), has.to_numpy()))
-    shared = {one.folder for one in old.documents} & {one.folder for one in new.documents}
-    ids = ((one, read_table(storage.join(one, CATALOGUE), ["sample_id"])["sample_id"]) for one in shared)
-    return {folder for folder, own in ids if not pc.any(pc.is_in(own, differing)).as_py()}
+    """Return the folders of the outputs from which both sides use the same documents."""
+    shared = sorted({one.folder for one in old.documents} & {one.folder for one in new.documents})
+    for number, folder in enumerate(shared):
+        ids = read_table(storage.join(folder, CATALOGUE), ["sample_id"])
+        _insert(database, "INSERT INTO shared SELECT ?, sample_id FROM given", ids, number)
+    return set(shared) - {shared[number] for (number,) in database.execute(_AFFECTED_OUTPUTS).fetchall()}
 
 
-def _read_documents(data: PackedData, usable: pa.Table, skipped: set[str]) -> pa.Table:
-    """Read the usable documents outside the skipped outputs, each with its `record` and its `content`."""
-    tables = []
-    for number, place in enumerate(data.documents):
-        assert place.manifest is not None
-        table = (
-            SCHEMA.empty_table()
-            if place.folder in skipped
-            else read_document_texts(place.folder, place.manifest)
-        )
-        names = pc.replace_substring_regex(table["source"], _DERIVED, "")
-        table = table.append_column("record", pc.binary_join_element_wise(place.asset.family, names, "/"))
-        tables.append(table.append_column("output", pa.repeat(number, len(table))))
-    table = pa.concat_tables(tables)
-    table = table.filter(pc.is_in(table["sample_id"], usable["sample_id"]))
-    ids, held_out = table["sample_id"], usable.filter(pc.is_in(usable["reason"], pa.array(_HELD_OUT)))
-    content = pc.binary_join_element_wise(ids.cast(pa.string()), pc.binary_join(table["texts"], "\0"), "\0")
-    table = table.append_column("content", content.cast(pa.large_string()))
-    return table.append_column("held_out", pc.is_in(ids, held_out["sample_id"]))
+def _load_documents(
+    database: duckdb.DuckDBPyConnection, sides: Sequence[PackedData], skipped: set[str]
+) -> None:
+    """Insert the documents outside the skipped outputs, each with its record and a hash of its content."""
+    query = (
+        "INSERT INTO listed SELECT ?, ?, position, sample_id, ? || regexp_replace(source, ?, ''), "
+        "md5_number(concat(sample_id, chr(0), array_to_string(texts, chr(0)))) FROM given"
+    )
+    for side, data in enumerate(sides):
+        for number, place in enumerate(data.documents):
+            if place.folder not in skipped:
+                rows = _read_texts(place)
+                rows = rows.append_column("position", pa.array(np.arange(len(rows))))
+                _insert(database, query, rows, side, number, f"{place.asset.family}/", _DERIVED)
+                del rows
 
 
-def _group_missing(data: PackedData, own: pa.Table, other: pa.Table) -> dict[str, list[StoredDocument]]:
-    """Return the documents whose content the other side lacks, by record."""
-    found = defaultdict(list)
-    for row in own.filter(pc.invert(pc.is_in(own["content"], other["content"]))).to_pylist():
-        place = data.documents[row["output"]]
-        found[row["record"]].append(
-            StoredDocument(place, row["tar"], row["sample_id"], row["texts"], row["held_out"])
-        )
-    return found
-
-
-def _find_staying(own: pa.Table, other: pa.Table, records: Collection[str]) -> set[str]:
-    """Return the given records that also have a document that both sides share."""
-    rows = own.filter(pc.is_in(own["record"], pa.array(list(records), pa.string())))
-    return set(rows.filter(pc.is_in(rows["content"], other["content"]))["record"].to_pylist())
+def _read_texts(place: Place) -> pa.Table:
+    assert place.manifest is not None
+    return read_document_texts(place.folder, place.manifest)

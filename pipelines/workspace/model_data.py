@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from dataclasses import dataclass, replace
 
 import numpy as np
@@ -31,10 +31,10 @@ class PackedData:
     reading: Reading | None = None
     """The order in which a model read the packs, if it is known."""
 
-    def read_catalogue(self, *columns: str) -> pa.Table:
-        """Read some columns of the packs' catalogue, which has a row for each tokenized document."""
+    def iter_catalogue(self, *columns: str) -> Iterator[pa.Table]:
+        """Yield some columns of the packs' catalogue, file by file. Each tokenized document has a row."""
         uris = (storage.join(self.packs.folder, path) for path in files(self.packs, CATALOGUE))
-        return pa.concat_tables(read_table(uri, list(columns)) for uri in uris)
+        return (read_table(uri, list(columns)) for uri in uris)
 
     def count_reads(self, ids: Collection[int] | None = None) -> dict[int, int]:
         """Return how often the model read each document, or each of `ids`. Unread documents are left out.
@@ -43,16 +43,17 @@ class PackedData:
         """
         if self.reading is None:
             return {}
-        table = self.read_catalogue("sample_id", "status", "packs")
-        table = table.filter(pc.equal(table["status"], "kept"))
-        if ids is not None:
-            table = table.filter(pc.is_in(table["sample_id"], pa.array(ids, pa.uint64())))
-        packs = table["packs"].combine_chunks()
-        weights = self.reading.count_reads()[packs.flatten().to_numpy()]
-        reads = np.bincount(pc.list_parent_indices(packs).to_numpy(), weights, len(table))
-        return {
-            id_: int(count) for id_, count in zip(table["sample_id"].to_pylist(), reads, strict=True) if count
-        }
+        reads_of_packs, found = self.reading.count_reads(), dict[int, int]()
+        for table in self.iter_catalogue("sample_id", "status", "packs"):
+            if ids is not None:
+                table = table.filter(pc.is_in(table["sample_id"], pa.array(ids, pa.uint64())))
+            table = table.filter(pc.equal(table["status"], "kept"))
+            packs = table["packs"].combine_chunks()
+            weights = reads_of_packs[packs.flatten().to_numpy()]
+            reads = np.bincount(pc.list_parent_indices(packs).to_numpy(), weights, len(table))
+            pairs = zip(table["sample_id"].to_pylist(), reads, strict=True)
+            found |= {id_: int(count) for id_, count in pairs if count}
+        return found
 
 
 def find_packed_data(workspace: Workspace, folder: str | None) -> PackedData | None:

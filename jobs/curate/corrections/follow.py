@@ -139,10 +139,10 @@ def read_contents(
         followed: the result of `follow_records`. These records are stored under their earlier ids.
         is_text: whether the action sets texts. A pair's text does not hold if its images change places.
     """
-    own = (one.rows.filter(is_among(one.rows["sample_id"], ids)) for one in listings)
+    own = (one.rows.filter(is_among(one.rows["sample_id"], ids)) for one in _iter_uncached(listings))
     probes = {probe for rows in own for probe in rows["probe"].drop_null().to_pylist()}
     groups = defaultdict[str, set[int]](set)
-    for record in (record for one in listings for record in one.find(probes)):
+    for record in (record for one in _iter_uncached(listings) for record in one.find(probes)):
         for key in (key for key in record.keys if not (is_text and key.endswith(_UNORDERED))):
             groups[key].add(record.sample_id)
     return {
@@ -160,7 +160,7 @@ def follow_records(listings: Sequence[Listing], identities: Mapping[int, Identit
             owners[key].append(id_)
     probes, ranks = set(map(parse_probe, owners)), {id_: at for at, id_ in enumerate(identities)}
     followed = dict[int, int]()
-    for listing in listings if owners else ():
+    for listing in _iter_uncached(listings) if owners else ():
         candidates = defaultdict[int, set[KeyedRecord]](set)
         for record in listing.find(probes, list(identities)):
             for id_ in (id_ for key in record.keys for id_ in owners.get(key, ())):
@@ -170,6 +170,11 @@ def follow_records(listings: Sequence[Listing], identities: Mapping[int, Identit
         for id_ in sorted(candidates, key=ranks.__getitem__):  # A later correction overrules an earlier one.
             followed |= dict.fromkeys(_choose(id_, identities[id_], candidates[id_], present), id_)
     return followed
+
+
+def _iter_uncached(listings: Sequence[Listing]) -> Iterator[Listing]:
+    """Yield a copy of each listing, so that its cached rows are freed before the next drop is read."""
+    return (replace(one) for one in listings)
 
 
 def _choose(id_: int, identity: Identity, candidates: Collection[KeyedRecord], present: set[int]) -> set[int]:
