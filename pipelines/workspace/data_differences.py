@@ -13,7 +13,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass
-from itertools import groupby
+from itertools import groupby, islice
 from tempfile import TemporaryDirectory
 from typing import Any, Literal, get_args
 
@@ -27,7 +27,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.manifest import read_table
-from nextscale.pipelines.workspace.document_texts import read_document_texts
+from nextscale.pipelines.workspace.document_texts import iter_document_texts
 from nextscale.pipelines.workspace.model_data import PackedData
 
 Change = Literal["added", "removed", "changed"]
@@ -135,12 +135,14 @@ class DataComparison:
         found = dict[str, Difference]()
         for (side, output), own in groupby(sorted(rows), lambda row: row[:2]):
             place = self._sides[side].documents[output]
-            texts = _read_texts(place).drop_columns("source")
-            for _, _, position, record, change in own:
+            wanted = {position: (record, change) for _, _, position, record, change in own}
+            batches = (one.filter(pc.is_in(one["position"], pa.array(wanted))) for one in _iter_texts(place))
+            for row in islice((row for batch in batches for row in batch.to_pylist()), len(wanted)):
+                record, change = wanted[row["position"]]
                 family, _, source = record.partition("/")
                 one = found.setdefault(record, Difference(change, family, source, [], []))
-                (document,) = texts.slice(position, 1).to_pylist()
-                (one.after if side else one.before).append(StoredDocument(place, **document))
+                document = StoredDocument(place, row["tar"], row["sample_id"], row["texts"])
+                (one.after if side else one.before).append(document)
         return [found[record] for record in sorted(found)]
 
 
@@ -201,13 +203,14 @@ def _load_documents(
     )
     for side, data in enumerate(sides):
         for number, place in enumerate(data.documents):
-            if place.folder not in skipped:
-                rows = _read_texts(place)
-                rows = rows.append_column("position", pa.array(np.arange(len(rows))))
+            for rows in () if place.folder in skipped else _iter_texts(place):
                 _insert(database, query, rows, side, number, f"{place.asset.family}/", _DERIVED)
-                del rows
 
 
-def _read_texts(place: Place) -> pa.Table:
+def _iter_texts(place: Place) -> Iterator[pa.Table]:
+    """Yield the texts of an output's documents in batches, with each document's `position` in the output."""
     assert place.manifest is not None
-    return read_document_texts(place.folder, place.manifest)
+    start = 0
+    for rows in iter_document_texts(place.folder, place.manifest):
+        yield rows.append_column("position", pa.array(np.arange(start, start + len(rows))))
+        start += len(rows)

@@ -5,14 +5,17 @@ A catalogue has only the start of a long text, and none of the texts between a c
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 import pyarrow as pa
 import pyarrow.compute as pc
+import pyarrow.parquet as pq
 
 from nextscale.assets.lineage.purge import find_stored_tar
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.document import TextSegment
-from nextscale.infra.outputs.manifest import Manifest, read_table
+from nextscale.infra.outputs.manifest import Manifest
 from nextscale.jobs.common.formats.tar_reader import CuratedTar
 
 SCHEMA = pa.schema(
@@ -27,14 +30,18 @@ SCHEMA = pa.schema(
 
 def read_document_texts(folder: str, manifest: Manifest) -> pa.Table:
     """Return a row in `SCHEMA` for each document of an output. For `t2i`, no tar is read."""
+    return pa.concat_tables([SCHEMA.empty_table(), *iter_document_texts(folder, manifest)])
+
+
+def iter_document_texts(folder: str, manifest: Manifest) -> Iterator[pa.Table]:
+    """Yield the rows of `read_document_texts` in order, for one tar or one batch of a catalogue at a time."""
     if manifest.asset.startswith("t2i/") and manifest.paths(CATALOGUE):
-        rows = read_table(storage.join(folder, CATALOGUE), ["sample_id", "source", "status", "unit", "text"])
-        if {"unit", "text"} <= set(rows.column_names):
-            rows = rows.filter(pc.equal(rows["status"], "kept"))
-            texts = pa.ListArray.from_arrays(range(len(rows) + 1), rows["text"].combine_chunks())
-            tars = pc.binary_join_element_wise("data/", rows["unit"], ".tar", "")
-            return pa.table([rows["sample_id"], rows["source"], tars, texts], schema=SCHEMA)
-    tables = [SCHEMA.empty_table()]
+        with storage.open_input(storage.join(folder, CATALOGUE)) as stream:
+            file = pq.ParquetFile(stream)
+            if {"unit", "text"} <= set(file.schema_arrow.names):
+                columns = ["sample_id", "source", "status", "unit", "text"]
+                yield from map(_select_captions, file.iter_batches(columns=columns, use_threads=False))
+                return
     for path in manifest.paths(".tar"):
         stored = find_stored_tar(folder, path)
         found = [
@@ -42,5 +49,11 @@ def read_document_texts(folder: str, manifest: Manifest) -> pa.Table:
             | {"texts": [segment.text for segment in one.segments if isinstance(segment, TextSegment)]}
             for one in (CuratedTar(folder, stored).iter_documents() if stored else ())
         ]
-        tables.append(pa.Table.from_pylist(found, SCHEMA))
-    return pa.concat_tables(tables)
+        yield pa.Table.from_pylist(found, SCHEMA)
+
+
+def _select_captions(rows: pa.RecordBatch) -> pa.Table:
+    rows = rows.filter(pc.equal(rows["status"], "kept"))
+    texts = pa.ListArray.from_arrays(range(len(rows) + 1), rows["text"].cast(pa.string()))
+    tars = pc.binary_join_element_wise("data/", rows["unit"], ".tar", "")
+    return pa.table([rows["sample_id"], rows["source"], tars, texts], schema=SCHEMA)
