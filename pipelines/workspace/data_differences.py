@@ -51,29 +51,29 @@ CREATE TABLE listed (
 );
 """
 
+# Each statement has only one join or aggregation, because DuckDB runs out of memory if several must spill.
 _AFFECTED_OUTPUTS = """
-SELECT DISTINCT output FROM shared
-SEMI JOIN (SELECT sample_id FROM usable GROUP BY ALL HAVING min(side) = max(side)) USING (sample_id)
+CREATE TABLE differing AS SELECT sample_id FROM usable GROUP BY ALL HAVING min(side) = max(side);
+CREATE OR REPLACE TABLE shared AS FROM shared SEMI JOIN differing USING (sample_id);
+SELECT DISTINCT output FROM shared;
 """
 
 # A record that keeps some of its documents has changed. The rows of a table move when one is removed, so the
 # same name on the other side is not enough.
 _COMPARE = """
-CREATE VIEW documents AS FROM listed SEMI JOIN usable USING (side, sample_id);
-CREATE TABLE unmatched AS SELECT content FROM documents GROUP BY ALL HAVING min(side) = max(side);
-CREATE TABLE missing AS
-    SELECT side, output, position, record, bool_or(is_held_out) AS is_held_out
-    FROM listed SEMI JOIN unmatched USING (content) JOIN usable USING (side, sample_id) GROUP BY ALL;
-CREATE TABLE staying AS
-    SELECT DISTINCT record, true AS stays
-    FROM listed SEMI JOIN missing USING (side, record) ANTI JOIN unmatched USING (content)
-    SEMI JOIN usable USING (side, sample_id);
+CREATE OR REPLACE TABLE usable AS
+    SELECT side, sample_id, bool_or(is_held_out) AS is_held_out FROM usable GROUP BY ALL;
+CREATE OR REPLACE TABLE listed AS SELECT * EXCLUDE sample_id FROM listed JOIN usable USING (side, sample_id);
+CREATE TABLE unmatched AS SELECT content FROM listed GROUP BY ALL HAVING min(side) = max(side);
+CREATE TABLE missing AS SELECT * EXCLUDE content FROM listed SEMI JOIN unmatched USING (content);
+CREATE OR REPLACE TABLE listed AS SELECT side, record FROM listed ANTI JOIN unmatched USING (content);
+CREATE TABLE staying AS SELECT record, true AS stays FROM listed SEMI JOIN missing USING (side, record);
 CREATE TABLE records AS
     SELECT record,
         CASE WHEN min(side) < max(side) OR bool_or(stays) THEN 'changed'
             WHEN min(side) = 1 THEN 'added' ELSE 'removed' END AS change,
         bool_or(side = 0 AND NOT is_held_out) AND bool_or(side = 1 AND is_held_out) AS is_newly_held_out
-    FROM missing LEFT JOIN staying USING (record) GROUP BY record;
+    FROM (FROM missing UNION ALL BY NAME FROM staying) GROUP BY record;
 """
 
 
