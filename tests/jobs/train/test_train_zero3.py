@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import json
 import re
+import shutil
 import subprocess
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
 
@@ -220,3 +221,17 @@ def test_a_killed_run_goes_on_from_what_all_processes_can_read_to_the_same_bytes
     assert killed == whole
     for notes in stages.notes:
         assert [seen["steps"] for seen in notes[-2:]] == [[1, 2, 3, 4, 5], [3, 4, 5]]
+
+
+def test_one_process_goes_on_from_the_shards_of_two(stages: Stages, tmp_path: Path) -> None:
+    """The job leaves the workers out of a task's origin, but the helper `task_of` does not."""
+    two, steps = stages.cases["all"], []
+    checkpoint = "checkpoints/step-00000004"
+    shutil.copytree(Path(two.output, checkpoint), tmp_path / "one" / checkpoint)
+    stage = two.settings.stage.model_copy(update={"workers": 1, "zero_stage": 1})
+    settings = two.settings.model_copy(update={"stage": stage})
+    one = two.model_copy(update={"settings": settings, "output": str(tmp_path / "one")})
+    with alone(lambda step, *_: steps.append(step)) as world:
+        assert train(world, replace(task_of(one), origin=task_of(two).origin)) is None
+    assert min(steps) >= 4
+    torch.testing.assert_close(weights_after(one), weights_after(two), atol=1e-5, rtol=0)
