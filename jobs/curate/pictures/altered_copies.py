@@ -3,7 +3,7 @@
 The search reads only the stored thumbnails. `copy_candidates.py` proposes a few candidates for each image,
 and `is_altered_copy` aligns the image with each of them. The part that both show must then agree everywhere,
 in colour and in detail. Colour variants, other photos of the same subject and images with another word or
-object in them are therefore not copies.
+object in them are therefore not copies. `altered_search.py` has the search for large drops.
 
 Shapes: H W pixels or cells, N images, D width of an embedding, C bytes of 8x8 colours. An axis of length 2
 has an image as it is, and mirrored.
@@ -86,9 +86,13 @@ class Gallery:
 
     def decode(self, index: int) -> Pixels:
         """Return the RGB pixels of one thumbnail."""
-        # Scoring wrote the file, so it needs none of the slower checks for a source's images.
-        data = np.frombuffer(self.thumbnails[index].as_py(), np.uint8)
-        return np.asarray(cv2.imdecode(data, cv2.IMREAD_COLOR_RGB), np.uint8)
+        return decode_thumbnail(self.thumbnails[index].as_py())
+
+
+def decode_thumbnail(data: bytes) -> Pixels:
+    """Return the RGB pixels of a stored thumbnail."""
+    # Scoring wrote the file, so it needs none of the slower checks for a source's images.
+    return np.asarray(cv2.imdecode(np.frombuffer(data, np.uint8), cv2.IMREAD_COLOR_RGB), np.uint8)
 
 
 def select_searchable(scores: pa.Table) -> list[int]:

@@ -14,6 +14,8 @@ import cv2
 import numpy as np
 import numpy.typing as npt
 
+from nextscale.jobs.curate.pictures.neighbour_index import LENGTH, Metric
+
 Pixels = npt.NDArray[np.uint8]
 Singles = npt.NDArray[np.float32]
 
@@ -36,12 +38,6 @@ WIDTH = _COLOUR_BINS + _REGIONS**2 * _DIRECTIONS
 
 _EDGE_WEIGHT = 0.4
 """The fraction of the cosine that the edges contribute. The colours contribute the rest."""
-
-_LENGTH = 2048
-"""The length of an embedding, whose values are rounded to integers.
-
-Dot products are then exact in single precision, so they depend neither on threads nor on the batch.
-"""
 
 _PLAIN_TOLERANCE, _PLAIN_FRACTION = 8, 0.6
 """A row is plain if this fraction of it is within this many levels of its median. The rest may be text."""
@@ -81,7 +77,7 @@ def embed_thumbnail(pixels_HW3: Pixels) -> Singles:
     parts = ((colours_B, 1 - _EDGE_WEIGHT), (edges_B, _EDGE_WEIGHT))
     fractions_D = np.concatenate([weight * part.ravel() / max(part.sum(), 1e-9) for part, weight in parts])
     # The square root keeps a large area of one colour from outweighing the rest (the Hellinger kernel).
-    return np.asarray(np.rint(_LENGTH * np.sqrt(fractions_D)), np.float32)
+    return np.asarray(np.rint(LENGTH * np.sqrt(fractions_D)), np.float32)
 
 
 def _find_content_rows(grey_HW: npt.NDArray[np.int16]) -> slice:
@@ -97,13 +93,39 @@ def _find_content_rows(grey_HW: npt.NDArray[np.int16]) -> slice:
 
 def compute_distances(queries_MD: Singles, others_ND: Singles) -> Singles:
     """Return the cosine distances [M, 2, N] from each query, as it is and mirrored, to other embeddings."""
-    colours_MB, edges_MB = np.split(queries_MD, [_COLOUR_BINS], axis=1)
-    their_colours_NB, their_edges_NB = np.split(others_ND, [_COLOUR_BINS], axis=1)
+    return np.asarray(1 - _multiply(queries_MD, others_ND) / LENGTH**2, np.float32)
+
+
+def _multiply(queries_MD: Singles, others_ND: Singles) -> Singles:
+    """Return the dot products [M, 2, N], which are exact because the embeddings are small integers."""
+    edges_MB, their_edges_BN = queries_MD[:, _COLOUR_BINS:], others_ND[:, _COLOUR_BINS:].T
+    products_M2N = np.stack([edges_MB @ their_edges_BN, _mirror(edges_MB) @ their_edges_BN], axis=1)
+    products_M2N += (queries_MD[:, :_COLOUR_BINS] @ others_ND[:, :_COLOUR_BINS].T)[:, None]
+    return products_M2N
+
+
+def _mirror(edges_MB: Singles) -> Singles:
     by_region = edges_MB.reshape(-1, _REGIONS, _REGIONS, _DIRECTIONS)
-    mirrored_MB = by_region[:, :, ::-1, _MIRRORED_DIRECTIONS_B].reshape(edges_MB.shape)
-    products_M2N = np.stack([edges_MB @ their_edges_NB.T, mirrored_MB @ their_edges_NB.T], axis=1)
-    products_M2N += (colours_MB @ their_colours_NB.T)[:, None]
-    return np.asarray(1 - products_M2N / _LENGTH**2, np.float32)
+    return by_region[:, :, ::-1, _MIRRORED_DIRECTIONS_B].reshape(edges_MB.shape)
+
+
+def _compare_either_way(queries_MD: Singles, others_ND: Singles) -> Singles:
+    return np.asarray(_multiply(queries_MD, others_ND).max(axis=1))
+
+
+def _average_with_mirror(embeddings_ND: Singles) -> Singles:
+    colours_NB, edges_NB = np.split(embeddings_ND, [_COLOUR_BINS], axis=1)
+    return np.hstack([colours_NB, (edges_NB + _mirror(edges_NB)) / 2])
+
+
+METRIC = Metric(_compare_either_way, _average_with_mirror)
+"""The similarity for the index, which puts an image and its mirror image into the same cell."""
+
+
+def has_candidates(distances_MN: Singles) -> npt.NDArray[np.bool_]:
+    """Return whether `propose_candidates` proposes any image [M], given each query's sorted distances."""
+    limits_M = (_STANDS_OUT * distances_MN[:, _NEIGHBOURS - 1]).clip(_ALWAYS_NEAR, MAX_DISTANCE)
+    return np.asarray(distances_MN[:, 0] <= limits_M)
 
 
 def propose_candidates(distances_2N: Singles) -> list[tuple[int, bool]]:

@@ -11,9 +11,11 @@ from collections.abc import Mapping
 import pyarrow as pa
 
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.common.runtime.array_steps import ArraySteps
 from nextscale.jobs.curate.captions import judge_caption
 from nextscale.jobs.curate.catalogue import exact_duplicates, reject, set_column
-from nextscale.jobs.curate.pictures.altered_copies import Gallery, find_copies_within, select_searchable
+from nextscale.jobs.curate.pictures.altered_copies import select_searchable
+from nextscale.jobs.curate.pictures.altered_search import embed_gallery, find_originals
 from nextscale.jobs.curate.pictures.duplicates import near_duplicates
 from nextscale.jobs.curate.pictures.looks import Looks
 from nextscale.jobs.curate.pictures.rules import RULES
@@ -66,13 +68,16 @@ def decide(
     return set_column(reject(scores, reasons, details), "duplicate_of", duplicate_of, pa.uint64())
 
 
-def reject_altered_copies(decided: pa.Table, captions: Captions | None, report: Reporter) -> pa.Table:
+def reject_altered_copies(
+    decided: pa.Table, captions: Captions | None, report: Reporter, steps: ArraySteps | None = None
+) -> pa.Table:
     """Reject the kept images that are mirrored, cropped or framed copies of another kept image.
 
     Args:
         decided: the result of `decide`, with the column `thumbnail`.
         captions: the requirements for a usable caption, as in `decide`.
         report: the receiver of progress updates.
+        steps: the job's workers. Without them, the search runs in this process.
     """
     reasons, details, ids = (decided[name].to_pylist() for name in ("reason", "detail", "sample_id"))
     searchable, usable = set(select_searchable(decided)), with_usable_caption(decided, captions)
@@ -80,9 +85,10 @@ def reject_altered_copies(decided: pa.Table, captions: Captions | None, report: 
     # A frame adds pixels, so `by_worth` alone would prefer the framed copy.
     margins = decided["frame"].to_numpy() + decided["border"].to_numpy()
     rows.sort(key=lambda row: (not usable[row], margins[row] > 0))
-    gallery = Gallery.embed(decided["thumbnail"].take(pa.array(rows, pa.int64())))
+    steps = steps or ArraySteps()
+    gallery = embed_gallery(decided["thumbnail"].take(pa.array(rows, pa.int64())), steps)
     duplicate_of, replacements = decided["duplicate_of"].to_pylist(), {}
-    for done, (row, original) in enumerate(zip(rows, find_copies_within(gallery), strict=True)):
+    for done, (row, original) in enumerate(zip(rows, find_originals(gallery, steps), strict=True)):
         report.progress(done, len(rows), "images")
         if original is not None:
             reasons[row] = "altered_duplicate"

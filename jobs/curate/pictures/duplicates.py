@@ -7,10 +7,8 @@ compared only with the kept images before it, so a chain of small changes does n
 hashing, Norouzi et al., arXiv 1307.2982): hashes that differ in at most d bits differ in at most d / 4 bits
 of one band.
 
-Semantic duplicates are found by the cosine similarity of embeddings, block by block. N images of width D take
-at most N * N * D / 2 multiplications, and N * D half floats of memory in addition to the blocks. One core
-compares about 40 million pairs of width 768 per second. A drop of 100,000 images therefore takes two minutes,
-and ten times as many take three hours.
+`embedding_duplicates` compares all pairs of embeddings, block by block, which takes quadratic time.
+`semantic_search.py` therefore uses it only for small drops.
 
 Shapes: N images, M a subset of the images or a set of queries, D width of an embedding.
 """

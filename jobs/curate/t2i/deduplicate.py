@@ -20,6 +20,7 @@ from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.outputs.document import format_id
 from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.common.runtime.array_steps import open_array_steps
 from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue, reject, set_column
 from nextscale.jobs.curate.pictures.decisions import with_usable_caption
 from nextscale.jobs.curate.pictures.duplicates import HashIndex
@@ -73,9 +74,10 @@ def run(spec: JobSpec[DeduplicateSettings], report: Reporter) -> Manifest:
             found[row], cosines[row] = copy, cosine
         looks, more = embedded.added_to(looks), (embedded.publish_centre(output),)
         catalogue = set_column(catalogue, "similarity", [*map(cosines.get, range(len(looks)))], pa.float64())
-    thumbnails = DropThumbnails.embed(scores) if wanted.altered_copies else None
-    if thumbnails:
-        found |= thumbnails.find_in(earlier, report, found)
+    with open_array_steps(spec, report) as steps:
+        thumbnails = DropThumbnails.embed(scores, steps) if wanted.altered_copies else None
+        if thumbnails:
+            found |= thumbnails.find_in(earlier, steps, found)
     catalogue = _reject_copies(catalogue, found, cosines)
     if found:
         show_decided(output, report, catalogue, scored)

@@ -1,8 +1,8 @@
 """Find altered copies of the images of earlier drops, by the thumbnails that those drops store.
 
 With `altered_copies: across_drops`, `t2i/deduplicated` stores the thumbnail and its embedding for each kept
-image in `data/thumbnails.parquet`. There is no index: a drop is compared with the latest `MAX_IMAGES` of
-these images, which bounds its time and memory.
+image in `data/thumbnails.parquet`. A drop is compared with the latest `MAX_IMAGES` of these images,
+which bounds its time and memory.
 
 Shapes: N images, D width of an embedding.
 """
@@ -17,8 +17,9 @@ import pyarrow as pa
 
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.manifest import FileEntry, Output, read_manifest, read_table
-from nextscale.infra.reporter import Reporter
-from nextscale.jobs.curate.pictures.altered_copies import Gallery, find_copies_of, select_searchable
+from nextscale.jobs.common.runtime.array_steps import ArraySteps
+from nextscale.jobs.curate.pictures.altered_copies import Gallery, select_searchable
+from nextscale.jobs.curate.pictures.altered_search import embed_gallery, find_originals
 from nextscale.jobs.curate.pictures.copy_candidates import WIDTH
 from nextscale.jobs.curate.pictures.looks import _as_matrix
 
@@ -39,20 +40,20 @@ class DropThumbnails:
     gallery: Gallery
 
     @classmethod
-    def embed(cls, scores: pa.Table) -> DropThumbnails:
+    def embed(cls, scores: pa.Table, steps: ArraySteps) -> DropThumbnails:
         """Embed the thumbnails in a table of measures."""
         rows = select_searchable(scores)
         chosen = scores.select(["sample_id", "thumbnail"]).take(pa.array(rows, pa.int64()))
-        return cls(rows, chosen["sample_id"], Gallery.embed(chosen["thumbnail"]))
+        return cls(rows, chosen["sample_id"], embed_gallery(chosen["thumbnail"], steps))
 
     def find_in(
-        self, earlier: Sequence[str], report: Reporter, without: Collection[int]
+        self, earlier: Sequence[str], steps: ArraySteps, without: Collection[int]
     ) -> dict[int, tuple[int, str]]:
         """Map the row of each altered copy to the sample id of its original, and the name of that drop.
 
         Args:
             earlier: the finished `t2i/deduplicated` folders of the earlier drops, in order.
-            report: the receiver of progress updates.
+            steps: the job's workers.
             without: the rows to leave out of the search.
         """
         if (recent := _read_recent(earlier)) is None:
@@ -62,8 +63,8 @@ class DropThumbnails:
         left = np.flatnonzero([row not in without for row in self.rows])
         own = Gallery(self.gallery.thumbnails.take(left), self.gallery.embeddings_ND[left])
         found = {}
-        for done, original in enumerate(find_copies_of(originals, own)):
-            report.progress(done, len(own), "images")
+        for done, original in enumerate(find_originals(own, steps, originals)):
+            steps.report.progress(done, len(own), "images")
             if original is not None:
                 id_, drop = (recent[name][original].as_py() for name in ("sample_id", "drop"))
                 found[self.rows[left[done]]] = id_, drop

@@ -14,6 +14,7 @@ from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.outputs.document import format_id
 from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.common.runtime.array_steps import ArraySteps, open_array_steps
 from nextscale.jobs.curate.catalogue import (
     kept_rows,
     list_changed,
@@ -25,8 +26,8 @@ from nextscale.jobs.curate.catalogue import (
     set_column,
 )
 from nextscale.jobs.curate.pictures.decisions import by_worth
-from nextscale.jobs.curate.pictures.duplicates import embedding_duplicates
 from nextscale.jobs.curate.pictures.embeddings import Halves, read_embeddings
+from nextscale.jobs.curate.pictures.semantic_search import find_semantic_duplicates
 from nextscale.jobs.curate.pictures.thresholds import encoder_figures, with_thresholds
 from nextscale.jobs.curate.rules import judge
 from nextscale.jobs.curate.stages import publish_decided
@@ -47,7 +48,10 @@ def run(spec: JobSpec[SelectSettings], report: Reporter) -> Manifest:
     vectors_ND = read_embeddings(embedded, catalogue["source"].to_pylist())
     order = by_worth(catalogue, spec.settings.captions)
     figures = encoder_figures(embedded, spec.settings.selection)
-    catalogue = select(catalogue, vectors_ND, with_thresholds(spec.settings.selection, figures), order)
+    with open_array_steps(spec, report) as steps:
+        catalogue = select(
+            catalogue, vectors_ND, with_thresholds(spec.settings.selection, figures), order, steps
+        )
     scored = only_input(spec, "t2i/scored")
     show_decided(Output(spec.output), report, catalogue, scored, lambda row: f"{row['aesthetic']:.2f}")
     figures |= {"aesthetic": quantiles(kept_rows(catalogue)["aesthetic"])}
@@ -55,7 +59,13 @@ def run(spec: JobSpec[SelectSettings], report: Reporter) -> Manifest:
     return publish_decided(spec, report, catalogue, folder, figures, "images")
 
 
-def select(catalogue: pa.Table, vectors_ND: Halves, selection: Selection, order: list[int]) -> pa.Table:
+def select(
+    catalogue: pa.Table,
+    vectors_ND: Halves,
+    selection: Selection,
+    order: list[int],
+    steps: ArraySteps | None = None,
+) -> pa.Table:
     """Reject images with a low aesthetic score or with an embedding close to that of a preferred image.
 
     This sets the columns `status`, `reason`, `detail`, `duplicate_of`, and `similarity` (the cosine with the
@@ -66,6 +76,7 @@ def select(catalogue: pa.Table, vectors_ND: Halves, selection: Selection, order:
         vectors_ND: the embeddings of these rows.
         selection: the thresholds, with any `auto` replaced by a number.
         order: the row indices, most useful first. The first of several semantic duplicates is kept.
+        steps: the job's workers. Without them, the search runs in this process.
     """
     reasons, details = judge(catalogue, SELECTION, selection)
     ids = catalogue["sample_id"].to_pylist()
@@ -73,7 +84,9 @@ def select(catalogue: pa.Table, vectors_ND: Halves, selection: Selection, order:
     similarities: list[float | None] = [None] * len(ids)
     if selection.min_similarity is not None:
         rows = [row for row in order if reasons[row] is None]
-        found = embedding_duplicates(vectors_ND[rows], float(selection.min_similarity))
+        found = find_semantic_duplicates(
+            vectors_ND[rows], float(selection.min_similarity), steps or ArraySteps()
+        )
         for row, match in zip(rows, found, strict=True):
             if match is not None:
                 first, similarity = ids[rows[match[0]]], match[1]
