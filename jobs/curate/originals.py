@@ -20,6 +20,7 @@ from nextscale.jobs.common.media.images import decode_rgba
 from nextscale.jobs.common.media.padding import Box
 from nextscale.jobs.common.media.portable import encode_png_or_jpeg
 from nextscale.jobs.common.runtime.earlier import Earlier
+from nextscale.jobs.common.runtime.read_ahead import read_ahead
 from nextscale.jobs.common.runtime.unit_progress import count_reused
 from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.ingest.sources import AnyRecord, Record
@@ -159,6 +160,14 @@ def read_originals(
     for row, record in match(part, records, same, "image", skip_changed=skip_changed):
         assert record.image is not None
         yield (row, record.image) if keep_padding else remove_padding(row, record.image)
+
+
+def prefetch_originals(
+    part: ShardRows, source: Source, *, keep_padding: bool = False
+) -> Iterator[tuple[Row, bytes]]:
+    """Yield the unchanged images of `read_originals`, while a thread reads the next ones."""
+    originals = read_originals(part, source, skip_changed=True, keep_padding=keep_padding)
+    return read_ahead(originals, lambda original: len(original[1]))
 
 
 def match(

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import itertools
 import math
+from collections.abc import Iterable, Iterator
 from functools import cached_property, partial
 
 import numpy as np
@@ -45,7 +46,7 @@ from nextscale.jobs.curate.originals import (
     Row,
     ShardRows,
     plan_units,
-    read_originals,
+    prefetch_originals,
     select_rows,
     take_earlier,
 )
@@ -136,30 +137,48 @@ class EmbedWorker:
         """Embed the images of one unit, and publish a table of their embeddings and aesthetic scores."""
         found, others = take_earlier(unit.payload, self._earlier)
         order = read_record_order(self._measured, others.shard) if found and self._measured else None
-        if left := list(read_originals(others, self._settings.source, skip_changed=True)):
-            made = zip((row for row, _ in left), *self._embed(left), strict=True)
-            found |= {one[0]["source"]: self._row(*one) for one in made}
+        if others.rows:
+            found |= {one[0]["source"]: self._row(*one) for one in self._embed_part(others)}
         table = pa.Table.from_pylist([found[name] for name in order or found if name in found], schema=SCHEMA)
         entry = self._output.publish_table(f"data/{unit.name}{SUFFIX}", table)
         counts = Counts(total=unit.size, kept=len(table), errored=unit.size - len(table))
         return Receipt(unit=unit.name, files=(entry,), counts=counts)
 
-    def _embed(self, originals: list[tuple[Row, bytes]]) -> tuple[Halves, list[float]]:
-        """Return the embeddings [N, D] and aesthetic scores of images, decoding each at most once."""
-        rows = [row for row, _ in originals]
-        vectors_ND = self._cache.read(rows) if self._cache else None
+    def _embed_part(self, part: ShardRows) -> Iterable[tuple[Row, Halves, float]]:
+        """Read the unchanged images of a unit, and return each row with its embedding and aesthetic score."""
+        originals, cached_ND = prefetch_originals(part, self._settings.source), None
+        if (first := next(originals, None)) is None:
+            return ()
+        originals = itertools.chain([first], originals)
+        if self._cache and self._cache.may_have(part.rows):  # The entry's key depends on all that is read.
+            originals = iter(read := list(originals))
+            cached_ND = self._cache.read([row for row, _ in read])
+        rows, vectors_ND, scores = self._embed(track(originals, len(part.rows)), cached_ND)
+        if self._cache and cached_ND is None and np.isfinite(vectors_ND).all():
+            self._cache.store(rows, vectors_ND, part.rows)
+        return zip(rows, vectors_ND, scores, strict=True)
+
+    def _embed(
+        self, originals: Iterable[tuple[Row, bytes]], vectors_ND: Halves | None
+    ) -> tuple[list[Row], Halves, list[float]]:
+        """Return the rows, embeddings [N, D] and aesthetic scores of images, decoding each at most once."""
+        rows: list[Row] = []
+
+        def images() -> Iterator[LazyImage]:
+            for row, data in originals:
+                rows.append(row)
+                yield self._lazy(row, data)
+
         models = (self._embedder if vectors_ND is None else None, self._predictor)
-        networks, found = [model.network for model in models if model], []
-        if networks:
-            images = itertools.starmap(self._lazy, track(originals, len(originals)))
-            found = self._runner.over_images(images, *networks)
+        if networks := [model.network for model in models if model]:
+            found = self._runner.over_images(images(), *networks)
+        else:
+            rows, found = [row for row, _ in originals], []
         if vectors_ND is None:
             vectors_ND = torch.stack(found[0]).cpu().numpy().astype("<f2")
-            if self._cache and np.isfinite(vectors_ND).all():
-                self._cache.store(rows, vectors_ND)
         if self._predictor:
-            return vectors_ND, torch.stack(found[-1]).tolist()
-        return vectors_ND, [measured_score(None, row) for row in rows]
+            return rows, vectors_ND, torch.stack(found[-1]).tolist()
+        return rows, vectors_ND, [measured_score(None, row) for row in rows]
 
     def _lazy(self, row: Row, data: bytes) -> LazyImage:
         pixels = row.get("width", 0) * row.get("height", 0)

@@ -34,17 +34,26 @@ class EmbeddingCache:
         rounding = runner.settings.model_dump(include={"precision", "batch_size"}, exclude_defaults=True)
         self._folder, self._key = folder, [_FORMAT, encoder, runner.device, *sorted(rounding.items())]
 
+    def may_have(self, planned: Sequence[Row]) -> bool:
+        """Return whether a unit with these catalogue rows was stored, without reading its images."""
+        return storage.exists(self._uri(planned))
+
     def read(self, rows: Sequence[Row]) -> Halves | None:
         """Read the cached embeddings [N, D] of these rows, or return None if missing or damaged."""
         data = storage.find_bytes(self._uri(rows)) or b""
         checksum, content = data[:_CHECKSUM], data[_CHECKSUM:]
         return np.load(io.BytesIO(content)) if checksum == _checksum(content) else None
 
-    def store(self, rows: Sequence[Row], vectors_ND: Halves) -> None:
-        """Write the embeddings of these rows to the cache atomically, with a checksum."""
+    def store(self, rows: Sequence[Row], vectors_ND: Halves, planned: Sequence[Row]) -> None:
+        """Write the embeddings of these rows to the cache atomically, with a checksum.
+
+        Reading may reorder, crop or skip the `planned` rows. An empty entry then marks them for `may_have`.
+        """
         file = io.BytesIO()
         np.save(file, vectors_ND)
         storage.publish_bytes(self._uri(rows), _checksum(file.getvalue()) + file.getvalue())
+        if self._uri(planned) != self._uri(rows) and not self.may_have(planned):
+            storage.publish_bytes(self._uri(planned), b"")
 
     def _uri(self, rows: Sequence[Row]) -> str:
         name = digest([*self._key, [(row["source"], row["sha256"]) for row in rows]])

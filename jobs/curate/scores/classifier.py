@@ -10,6 +10,7 @@ from collections.abc import Sequence
 from itertools import islice
 from typing import Any
 
+import numpy as np
 import torch
 import transformers
 from PIL import Image
@@ -19,6 +20,44 @@ from nextscale.infra.errors import UserError
 from nextscale.model.hub import PIN, UnavailableError, local_folder
 
 _LARGEST_SIDE = 1024
+
+Prepared = dict[str, np.ndarray]
+"""The model's inputs for one image, each with a batch axis of length 1."""
+
+
+class Preprocessor:
+    """The resizing and normalisation of a classifier's images, which needs no weights."""
+
+    def __init__(self, model: str) -> None:
+        self._processor = transformers.AutoImageProcessor.from_pretrained(_folder(model, weights=False))
+
+    def prepare(self, image: Image.Image) -> Prepared | Image.Image:
+        """Preprocess one image ahead of its batch. If that fails, leave it for the classifier to report."""
+        try:
+            return {name: values.numpy() for name, values in self.collate([image]).items()}
+        except Exception:
+            return image
+
+    def collate(self, images: Sequence[Prepared | Image.Image]) -> Any:
+        """Return the model's inputs for a batch of images, of which any may be prepared already."""
+        raw = [one for one in images if isinstance(one, Image.Image)]
+        if len(raw) == len(images):
+            return self._processor(images=list(map(self._avoid_centre_crop, raw)), return_tensors="pt")
+        parts = [one if isinstance(one, dict) else self.collate([one]) for one in images]
+        return transformers.BatchFeature(
+            {name: torch.cat([torch.as_tensor(one[name]) for one in parts]) for name in parts[0]}
+        )
+
+    def _avoid_centre_crop(self, image: Image.Image) -> Image.Image:
+        """Resize an image to a square if the processor would otherwise keep only its centre.
+
+        Watermarks are mostly at the edges, so a centre crop would remove them.
+        """
+        size = dict(getattr(self._processor, "size", None) or {})
+        if not size.get("shortest_edge"):
+            return image
+        side = min(_LARGEST_SIDE, max(image.size))
+        return image.resize((side, side), Image.Resampling.BICUBIC)
 
 
 class Classifier:
@@ -43,10 +82,12 @@ class Classifier:
                 model, f"its weights lack {min(info['missing_keys'])}", "Use a trained model"
             )
         self._model.to(device).eval()
-        self._processor = transformers.AutoImageProcessor.from_pretrained(folder)
+        self._preprocessor = Preprocessor(model)
         self._texts_LD = self._embed_texts(folder, [*forbidden, *allowed]) if allowed else None
 
-    def __call__(self, images: list[Image.Image], others: list[list[Image.Image]]) -> list[float]:
+    def __call__(
+        self, images: Sequence[Prepared | Image.Image], others: Sequence[Sequence[Prepared | Image.Image]]
+    ) -> list[float]:
         """Return, for each record, the highest probability of a forbidden label among its images."""
         records = [[first, *rest] for first, rest in zip(images, others, strict=True)]
         every, size = [image for record in records for image in record], max(len(images), 4)
@@ -55,9 +96,8 @@ class Classifier:
         return [float(part.max()) for part in torch.split(torch.cat(found).cpu(), list(map(len, records)))]
 
     @torch.inference_mode()
-    def _probabilities(self, images: Sequence[Image.Image]) -> torch.Tensor:
-        inputs = self._processor(images=list(map(self._avoid_centre_crop, images)), return_tensors="pt")
-        inputs = inputs.to(self._device)
+    def _probabilities(self, images: Sequence[Prepared | Image.Image]) -> torch.Tensor:
+        inputs = self._preprocessor.collate(images).to(self._device)
         if self._texts_LD is None:
             logits_BL: torch.Tensor = self._model(**inputs).logits
             if self._model.config.problem_type == "multi_label_classification" or logits_BL.shape[1] == 1:
@@ -66,17 +106,6 @@ class Classifier:
             images_BD = _unit(self._model.get_image_features(**inputs))
             logits_BL = self._model.logit_scale.exp() * images_BD @ self._texts_LD.T
         return logits_BL.softmax(1)[:, self._forbidden].sum(1).clamp(max=1)
-
-    def _avoid_centre_crop(self, image: Image.Image) -> Image.Image:
-        """Resize an image to a square if the processor would otherwise keep only its centre.
-
-        Watermarks are mostly at the edges, so a centre crop would remove them.
-        """
-        size = dict(getattr(self._processor, "size", None) or {})
-        if not size.get("shortest_edge"):
-            return image
-        side = min(_LARGEST_SIDE, max(image.size))
-        return image.resize((side, side), Image.Resampling.BICUBIC)
 
     @torch.inference_mode()
     def _embed_texts(self, folder: str, texts: list[str]) -> torch.Tensor:

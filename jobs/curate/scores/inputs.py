@@ -15,8 +15,9 @@ from PIL import Image
 
 from nextscale.infra.families import SOURCE_SPECS
 from nextscale.jobs.common.media.images import DecodeError, decode
+from nextscale.jobs.common.runtime.read_ahead import read_ahead
 from nextscale.jobs.curate.behaviour import load_behaviour
-from nextscale.jobs.curate.originals import UNPADDED_BOX, Row, ShardRows, match, read_originals
+from nextscale.jobs.curate.originals import UNPADDED_BOX, Row, ShardRows, match, prefetch_originals
 from nextscale.jobs.curate.scores.settings import PerRecordSettings
 from nextscale.jobs.ingest.sources import IMAGE_MARK, VideoRecord
 from nextscale.jobs.ingest.sources.read import read_dialogues, read_texts
@@ -84,7 +85,7 @@ def _item(row: Row, text: str, files: Sequence[bytes], **named: bytes) -> Item:
 
 
 def _images(part: ShardRows, settings: PerRecordSettings) -> Iterator[Item]:
-    for row, data in read_originals(part, settings.source, skip_changed=True, keep_padding=True):
+    for row, data in prefetch_originals(part, settings.source, keep_padding=True):
         yield _image_item(row, data)
 
 
@@ -107,7 +108,8 @@ def _image_item(row: Row, data: bytes) -> Item:
 def _edits(part: ShardRows, settings: PerRecordSettings) -> Iterator[Item]:
     from nextscale.jobs.curate.edit.documents import read_again
 
-    for row, edit in read_again(part, settings.source, skip_changed=True):
+    edits = read_again(part, settings.source, skip_changed=True)
+    for row, edit in read_ahead(edits, lambda one: sum(map(len, (one[1].output or b"", *one[1].inputs)))):
         assert edit.output is not None
         yield _item(row, _text_of(row), [edit.output, *edit.inputs], before=edit.inputs[row["compared"]])
 

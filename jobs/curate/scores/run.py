@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import json
 from collections import Counter
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from dataclasses import replace
 from functools import cached_property
 from typing import Any
@@ -46,6 +46,7 @@ from nextscale.jobs.curate.catalogue import (
 )
 from nextscale.jobs.curate.once import _run_cached
 from nextscale.jobs.curate.originals import Row, ShardRows, cut, plan_units
+from nextscale.jobs.curate.scores.builtin_settings import Unsafe, Watermark
 from nextscale.jobs.curate.scores.inputs import OTHER_FRAMES, Item, read_items
 from nextscale.jobs.curate.scores.settings import PerRecordSettings, score_name
 from nextscale.jobs.curate.show import show
@@ -211,13 +212,15 @@ class Caller:
             for batch in cut(some, self._pixels, BATCH_PIXELS)
         )
         # Read this before the threads start, because only one thread may talk to the plug-in's host.
-        asked = self._extra_parameters
+        asked, prepare = self._extra_parameters, self._prepare
 
         def decode(batch: list[Item]) -> list[tuple[Row, Any]]:
             return [(item.row, self._inputs(item, asked)) for item in batch]
 
         def load(batch: list[Item]) -> Load:
-            return Load(1, 3 * sum(map(self._pixels, batch)))
+            pixels = list(map(self._pixels, batch))
+            # Prepared images are small, so only the record that is being decoded counts.
+            return Load(1, 3 * (max(pixels) if prepare else sum(pixels)))
 
         threads = decoding_threads(self._plugin.gpus > 0)
         for inputs in ahead(batches, decode, load, threads + 1, threads):
@@ -249,6 +252,8 @@ class Caller:
             }
         except DecodeError as error:
             return error
+        if prepare := self._prepare:
+            images = {"image": prepare(images["image"]), "others": list(map(prepare, images["others"]))}
         return images | {name: item.text for name in _TEXTS if name in asked} | names
 
     def _call(self, inputs: list[dict[str, Any]]) -> list[Any]:
@@ -269,6 +274,16 @@ class Caller:
     def _host(self) -> Host:
         plugin = self._plugin._runnable()
         return keep_loaded(("plug-in", plugin.model_dump_json()), lambda: Host(plugin))
+
+    @cached_property
+    def _prepare(self) -> Callable[[Any], Any] | None:
+        """The preprocessing of a built-in classifier on a GPU, which the decoding threads take over."""
+        options = self._plugin._builtin
+        if not (self._plugin.gpus and isinstance(options, Unsafe | Watermark)):
+            return None
+        from nextscale.jobs.curate.scores.classifier import Preprocessor  # Other scores need no torch.
+
+        return keep_loaded(("preprocessor", options.model), lambda: Preprocessor(options.model)).prepare
 
     @cached_property
     def _extra_parameters(self) -> list[str]:

@@ -29,11 +29,12 @@ from nextscale.jobs.common.formats.schemas import (
 from nextscale.jobs.common.formats.sequences import LINE_BREAK, as_dialogue, to_parts
 from nextscale.jobs.common.runtime.ahead import ahead
 from nextscale.jobs.common.runtime.attempts import die
-from nextscale.jobs.common.runtime.decoding import decoding_threads
+from nextscale.jobs.common.runtime.decoding import DecodingBudget, decoding_threads
 from nextscale.jobs.common.runtime.unit_progress import advance_to
 from nextscale.jobs.tokenize.extract.codes import Codes, PictureEncoder, bucketed
 from nextscale.jobs.tokenize.extract.prepare import Picture, Prepared, Refusal, load, prepare
 from nextscale.jobs.tokenize.extract.settings import Views
+from nextscale.jobs.tokenize.extract.views import canvas
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.text import TextTokenizer
 from nextscale.model.transformer.config import ContextMode
@@ -130,13 +131,14 @@ class Encoder:
         """
         piece = Piece()
         threads = decoding_threads(self.pictures is not None and self.pictures.on_gpu)
-        prepared = ahead(
-            documents,
-            lambda pair: prepare(*pair, self.schedules, self.views),
-            lambda pair: load(*pair),
-            prefetch,
-            threads,
-        )
+        budget, canvases = DecodingBudget(), (canvas(one, self.views) for one in self.schedules)
+        resized = max((one.width * one.height for one in canvases), default=0)
+
+        def decode(pair: tuple[Document, Media]) -> Prepared | Refusal:
+            with budget.reserve(load(*pair).bytes):
+                return prepare(*pair, self.schedules, self.views)
+
+        prepared = ahead(documents, decode, lambda pair: load(*pair, resized), prefetch, threads)
         places = self._iter_images(prepared, piece)
         if self.pictures is None:
             left = list(places)

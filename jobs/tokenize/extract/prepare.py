@@ -90,10 +90,13 @@ def prepare(
         return Refusal.of(document.sample_id, error)
 
 
-def load(document: Document, media: Media) -> Load:
-    """Estimate a document's load on the prefetcher: its image count, and its encoded plus decoded bytes."""
+def load(document: Document, media: Media, resized: int | None = None) -> Load:
+    """Estimate a document's load on the prefetcher: its image count, and its encoded plus decoded bytes.
+
+    `resized` is the number of pixels of a resized image. Without it, images count at their full size.
+    """
     images = [segment for segment in document.segments if isinstance(segment, ImageSegment)]
-    pixels = sum(3 * image.width * image.height for image in images)
+    pixels = sum(3 * (resized or image.width * image.height) for image in images)
     return Load(max(1, len(images)), pixels + sum(map(len, media.values())))
 
 

@@ -24,6 +24,7 @@ from nextscale.jobs.common.runtime.attempts import (
 from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.common.runtime.earlier import Earlier, Row, key_of
 from nextscale.jobs.common.runtime.loaded_models import keep_loaded
+from nextscale.jobs.common.runtime.read_ahead import read_ahead
 from nextscale.jobs.common.runtime.unit_progress import count_reused
 from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.tokenize.extract.codes import PictureEncoder
@@ -116,6 +117,7 @@ class Extractor:
         The `content_key` and the `image_key` of each document are also added to `keys`.
         """
         others, earlier = Piece(), self._earlier
+        retexted: list[tuple[Row, Document]] = []  # Only this thread may use the text tokenizer.
 
         def needed() -> Iterator[tuple[Document, Media]]:
             for document, media in self._plan.documents(tar, span):
@@ -126,11 +128,15 @@ class Extractor:
                 elif earlier and (row := earlier.get(key_of(key), document.sample_id)):
                     others.rows.append(with_selection_columns(row, document))
                 elif earlier and (row := earlier.get(key_of(of_images), document.sample_id)):
-                    others.rows.append(encoder.replace_texts(row, document))
+                    retexted.append((row, document))
                 else:
                     yield document, dict(media)  # A damaged tar must fail the unit, and not the document.
 
-        encoded = encoder.encode(needed(), self._plan.settings.tokens.prefetch)
+        documents, prefetch = needed(), self._plan.settings.tokens.prefetch
+        if prefetch and encoder.pictures:
+            documents = read_ahead(documents, lambda pair: sum(map(len, pair[1].values())))
+        encoded = encoder.encode(documents, prefetch)
+        others.rows.extend(encoder.replace_texts(*pair) for pair in retexted)
         count_reused(len(others.rows))
         return join([encoded, others])
 

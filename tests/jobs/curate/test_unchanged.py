@@ -269,8 +269,9 @@ def test_only_the_ranges_of_a_tar_are_read_again(home, case, monkeypatch):
 
 
 def test_embedding_reads_only_new_images_and_keeps_the_order_of_the_source(home, monkeypatch):
-    def fake(_worker, originals):
-        return np.array([[data[500]] for _, data in originals], "<f2"), [1.0] * len(originals)
+    def fake(_worker, originals, _cached):
+        rows, files = zip(*originals, strict=True)
+        return rows, np.array([[data[500]] for data in files], "<f2"), [1.0] * len(rows)
 
     monkeypatch.setattr(embed.EmbedWorker, "_embed", fake)
     source = kinds.FolderSource(uri=home.data)

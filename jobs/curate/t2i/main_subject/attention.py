@@ -17,7 +17,7 @@ from torch import Tensor
 from torch.nn import functional
 
 from nextscale.jobs.common.runtime.batch_runner import Network, Runner, require_finite
-from nextscale.jobs.common.runtime.decoding import AnyImage
+from nextscale.jobs.common.runtime.decoding import AnyImage, prepare_ahead
 from nextscale.model.encoder_config import read_encoder_config
 from nextscale.model.pretrained import load_published
 
@@ -28,6 +28,8 @@ COARSE_SIDE = 6
 """The number of DINOv2 patches along each side of a photo in the coarse search, which makes 84 pixels."""
 
 SETTING = "curation.t2i.main_subject.encoder"
+
+_AHEAD = 32
 
 _MAX_ASPECT = 3
 """The largest aspect ratio at which a whole photo is searched for its subject.
@@ -103,7 +105,6 @@ class SubjectFinder:
         self._runner = runner
         self._coarse = Network(self._attend_coarsely, self._shrink, cpu_batch=8)
 
-    @torch.no_grad()
     def find(self, image: Image.Image, min_side: int) -> tuple[Square, Tensor]:
         """Return the square around an RGB photo's subject, in pixels, and the photo's unit embedding [D].
 
@@ -113,8 +114,19 @@ class SubjectFinder:
         Raises:
             UserError: memory ran out, or the network gives values that are not finite.
         """
+        return self._locate(*self._prepare(image), min_side)
+
+    def find_each(self, images: Iterable[AnyImage], min_side: int) -> list[tuple[Square, Tensor]]:
+        """Return the result of `find` for each photo, while threads decode and resize the next photos."""
+        prepared = prepare_ahead(images, self._prepare, _AHEAD, self._runner.on_gpu)
+        return [self._locate(*one, min_side) for one in prepared]
+
+    def _prepare(self, image: Image.Image) -> tuple[_Frame, Tensor]:
         frame = _Frame.of(image)
-        pixels_CHW = self._resize(image, frame, frame.rows, frame.columns)
+        return frame, self._resize(image, frame, frame.rows, frame.columns)
+
+    @torch.no_grad()
+    def _locate(self, frame: _Frame, pixels_CHW: Tensor, min_side: int) -> tuple[Square, Tensor]:
         with self._runner.one_at_a_time(), self._runner.autocast():
             attention_1HW, embedding_1D = self._attend(pixels_CHW[None])
         return frame.locate(attention_1HW[0], min_side), embedding_1D[0]

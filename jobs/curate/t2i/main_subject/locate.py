@@ -34,7 +34,7 @@ from nextscale.jobs.curate.originals import (
     Row,
     ShardRows,
     plan_units,
-    read_originals,
+    prefetch_originals,
     select_rows,
     take_earlier,
 )
@@ -101,7 +101,7 @@ class LocateWorker:
         missing: list[Row] = []
 
         def unmeasured() -> Iterator[LazyImage]:
-            originals = read_originals(others, self._spec.settings.source, skip_changed=True)
+            originals = prefetch_originals(others, self._spec.settings.source)
             for row, data in track(originals, len(others.rows)):
                 missing.append({"sample_id": row["sample_id"], "source": row["source"]})
                 load = partial(decode, data, self._spec.settings.max_pixels)
@@ -121,10 +121,10 @@ class LocateWorker:
     def _find_subjects(self, images: Iterator[LazyImage]) -> list[tuple[Square, Tensor]]:
         """Return each photo's square and embedding. Without photos, the network is not loaded."""
         settings = self._spec.settings
-        if not settings.coarse:
-            return [self._finder.find(image.load(), settings.min_side) for image in images]
-        first = next(images, None)
-        return self._finder.find_coarsely(chain([first], images), settings.min_side) if first else []
+        if (first := next(images, None)) is None:
+            return []
+        find = self._finder.find_coarsely if settings.coarse else self._finder.find_each
+        return find(chain([first], images), settings.min_side)
 
     @cached_property
     def _finder(self) -> SubjectFinder:

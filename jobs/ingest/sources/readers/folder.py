@@ -13,8 +13,10 @@ from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.infra.files.git_lfs import POINTER, pointer_error
 from nextscale.infra.files.storage import FileInfo
+from nextscale.jobs.common.runtime.ahead import Load, ahead
 from nextscale.jobs.ingest.sources import MAX_CAPTION_BYTES, UNREADABLE, Record, json_caption
 from nextscale.jobs.ingest.sources.layouts.caption_files import decode_caption, holds_boxes
 from nextscale.jobs.ingest.sources.layouts.folder_listing import recognise
@@ -89,9 +91,16 @@ def read(
     source: FolderSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
 ) -> Iterator[Record]:
     """Yield a shard's records with their image bytes, restricted to `wanted` if that is given."""
-    files = {file.uri: file for file in shard.files}
-    for record in describe(shard, max_bytes, wanted, caption_key=source.caption_key):
-        yield with_content(record, files[record.source])
+
+    def read_one(pair: tuple[FileInfo, Group]) -> Record:
+        record = _describe_file(*pair, max_bytes, source.caption_key, is_reread=wanted is not None)
+        return with_content(record, pair[0])
+
+    # A store needs a request for each file, so several files are read at once.
+    is_remote = all(storage.is_remote(file.uri) and not name_in_archive(file) for file in shard.files)
+    at_once = storage._REQUESTS if is_remote else 0
+    files = _list_media(shard, wanted, PICTURES)
+    yield from ahead(files, read_one, lambda pair: Load(1, pair[0].bytes), 2 * at_once, at_once)
 
 
 def describe(
@@ -109,10 +118,15 @@ def describe(
     Raises:
         UserError: a caption file is a Git LFS pointer.
     """
+    for file, group in _list_media(shard, wanted, kind):
+        yield _describe_file(file, group, max_bytes, caption_key, is_reread=wanted is not None)
+
+
+def _list_media(
+    shard: Shard, wanted: frozenset[str] | None, kind: frozenset[str]
+) -> Iterator[tuple[FileInfo, Group]]:
     for group in groups_of(shard.files, kind):
-        for file in group.media:
-            if wanted is None or file.uri in wanted:
-                yield _describe_file(file, group, max_bytes, caption_key, is_reread=wanted is not None)
+        yield from ((file, group) for file in group.media if wanted is None or file.uri in wanted)
 
 
 def _describe_file(
