@@ -1,0 +1,94 @@
+"""The indexed searches agree with the exhaustive ones, on any number of workers and after an interruption."""
+
+import numpy as np
+import pyarrow as pa
+import pytest
+from curate.t2i.test_altered_copies import COPIES, PORTRAIT, scene
+from PIL import ImageOps
+
+from nextscale.infra.job import JobSpec, Resources
+from nextscale.infra.reporter import SilentReporter
+from nextscale.jobs.common.runtime import array_steps
+from nextscale.jobs.common.runtime.array_steps import ArraySteps, open_array_steps
+from nextscale.jobs.curate.pictures import neighbour_index
+from nextscale.jobs.curate.pictures.altered_copies import Gallery, find_copies_of, find_copies_within
+from nextscale.jobs.curate.pictures.altered_search import embed_gallery, find_originals
+from nextscale.jobs.curate.pictures.duplicates import embedding_duplicates
+from nextscale.jobs.curate.pictures.measures import measure
+from nextscale.jobs.curate.pictures.semantic_search import find_semantic_duplicates
+
+
+@pytest.fixture(autouse=True)
+def _small_index(monkeypatch):
+    for name, value in {"MAX_EXHAUSTIVE": 0, "CELL_SIZE": 8, "PROBES": 4}.items():
+        monkeypatch.setattr(neighbour_index, name, value)
+    monkeypatch.setattr(array_steps, "UNIT_ROWS", 16)
+
+
+@pytest.fixture(scope="module")
+def thumbnails():
+    """Twenty images, four copies, and more copies of the first image than an image has neighbours."""
+    images = [PORTRAIT, *map(scene, range(19))]
+    images += [*map(ImageOps.mirror, images[:4]), COPIES["cropped evenly"](PORTRAIT)]
+    files = [measure(one)["thumbnail"] for one in images]
+    return pa.chunked_array([files, files[-1:] * 19])
+
+
+def plant_duplicates(count):
+    rng = np.random.default_rng(0)
+    vectors_ND = np.tile(rng.normal(size=(count, 16)), (2, 1))
+    return (vectors_ND + 0.15 * rng.normal(size=vectors_ND.shape)).astype(np.float16)
+
+
+def test_semantic_duplicates_are_found_across_the_borders_of_cells(monkeypatch):
+    vectors_ND = plant_duplicates(200)
+    expected = embedding_duplicates(vectors_ND, 0.97)
+    assert 100 < sum(map(bool, expected)) < 200
+    assert find_semantic_duplicates(vectors_ND, 0.97, ArraySteps()) == expected
+    monkeypatch.setattr(neighbour_index, "PROBES", 1)
+    assert find_semantic_duplicates(vectors_ND, 0.97, ArraySteps()) != expected
+
+
+def test_the_copies_of_one_image_do_not_hide_another_kept_image():
+    angles_N = np.radians([0, 21, *[9] * 20, 12])
+    vectors_ND = np.stack([np.cos(angles_N), np.sin(angles_N)], axis=1).astype(np.float16)
+    found = find_semantic_duplicates(vectors_ND, np.cos(np.radians(10)), ArraySteps())
+    assert [match and match[0] for match in found] == [None, None, *[0] * 20, 1]
+
+
+@pytest.mark.parametrize("shape", [(0, 0), (1, 4), (40, 4)])
+@pytest.mark.parametrize("value", [0, 1])
+def test_equal_and_empty_embeddings(shape, value):
+    vectors_ND = np.full(shape, value, np.float16)
+    assert find_semantic_duplicates(vectors_ND, 1, ArraySteps()) == embedding_duplicates(vectors_ND, 1)
+
+
+@pytest.mark.integration
+def test_altered_copies_within_and_across_drops(thumbnails):
+    images, earlier, later = map(Gallery.embed, (thumbnails, thumbnails[:3], thumbnails[18:25]))
+    within = [*[None] * 20, 0, 1, 2, 3, *[0] * 20]
+    assert list(find_originals(images, ArraySteps())) == list(find_copies_within(images)) == within
+    across = [None, None, 0, 1, 2, None, 0]
+    assert (
+        list(find_originals(later, ArraySteps(), earlier)) == list(find_copies_of(earlier, later)) == across
+    )
+
+
+@pytest.mark.usefixtures("ray_session")
+def test_workers_find_the_same_copies_and_resume(thumbnails, tmp_path):
+    def search(steps):
+        altered = list(find_originals(embed_gallery(thumbnails[:25], steps), steps))
+        return altered, find_semantic_duplicates(plant_duplicates(16), 0.97, steps)
+
+    expected = search(ArraySteps())
+    assert search(ArraySteps(scratch=str(tmp_path / "steps"), resources=Resources(workers=2))) == expected
+    damaged, missing, intact, *_ = sorted(tmp_path.rglob("*.npy"))
+    damaged.write_bytes(b"damaged")
+    missing.unlink()
+    max(tmp_path.rglob("*.json")).unlink()
+    written, one = intact.stat().st_mtime_ns, Resources(workers=1)
+    spec = JobSpec(asset="a", fingerprint="f", output=str(tmp_path), settings=one, resources=one)
+    with open_array_steps(spec, SilentReporter()) as steps:
+        assert search(steps) == expected
+        assert intact.stat().st_mtime_ns == written
+    assert not any(tmp_path.iterdir())
