@@ -40,6 +40,11 @@ class Inference(Section):
 
     If it is not set, it is true in recipe format 3 and false in earlier formats.
     """
+    reduced_decoding: bool | None = Field(default=None, exclude_if=is_none)
+    """Whether JPEGs above 2 megapixels are decoded at a reduced size for tokens, embeddings and subjects.
+
+    That is several times as fast, and changes the resized pixels slightly. Null decodes them in full.
+    """
     workers: int | None = Field(default=None, ge=1)
     """The number of parallel workers per stage.
 

@@ -10,6 +10,7 @@
 format: 3
 name: finetune
 seed: 0
+inference: {reduced_decoding: true}   # decodes large JPEGs at a reduced size
 
 model:
   pretrained: builtin   # shapes only; for photos `flowers-v2`; or a folder that `nextscale export` wrote, or a hub name

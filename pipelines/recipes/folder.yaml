@@ -17,6 +17,7 @@
 format: 3        # selects the defaults; keep this line in a copy, so that later releases use the same ones
 name: folder
 seed: 0
+inference: {reduced_decoding: true}   # decodes large JPEGs at a reduced size
 
 sources:
   t2i:

@@ -13,6 +13,7 @@
 format: 3
 name: one-gpu
 seed: 0
+inference: {reduced_decoding: true}   # decodes large JPEGs at a reduced size
 device: cuda
 
 sources:

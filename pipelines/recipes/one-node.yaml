@@ -12,6 +12,7 @@
 format: 3
 name: one-node
 seed: 0
+inference: {reduced_decoding: true}   # decodes large JPEGs at a reduced size
 device: cuda
 
 sources:

@@ -13,6 +13,7 @@
 format: 3
 name: paper-7b
 seed: 0
+inference: {reduced_decoding: true}   # decodes large JPEGs at a reduced size
 launcher: ray_jobs
 ray_address: http://127.0.0.1:8265
 device: cuda

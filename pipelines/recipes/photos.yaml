@@ -11,6 +11,7 @@
 format: 3
 name: photos
 seed: 0
+inference: {reduced_decoding: true}   # decodes large JPEGs at a reduced size
 
 sources:
   t2i: {kind: folder, uri: ./pictures, shard_records: 64, drop_shards: 256}

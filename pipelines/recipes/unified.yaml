@@ -14,6 +14,7 @@
 format: 3
 name: unified
 seed: 0
+inference: {reduced_decoding: true}   # decodes large JPEGs at a reduced size
 
 sources: {}
 

@@ -112,6 +112,8 @@ DEFAULTS_OF_FORMAT_3 = (
 )
 """The keys and sections that may differ in any new home."""
 
+NEW_SINCE_0_6 = {"inference.reduced_decoding"}
+
 
 @pytest.fixture
 def recorded(tmp_path, monkeypatch):
@@ -178,6 +180,7 @@ def test_a_home_with_stored_layers_keeps_its_recipe(recorded, tmp_path, name):
 def test_a_new_home_differs_from_one_of_0_5_only_on_purpose(recorded, tmp_path, name):
     case, (command,) = recorded(name, "0.5.0"), (CASES | CASES_SINCE_0_5)[name]
     changed_keys = differing_keys(execute(command, tmp_path / case["home"]), case["recipe"])
+    changed_keys = set(changed_keys) - NEW_SINCE_0_6
     expected = CHANGED_SINCE_0_5.get(name, "").split()
     assert {next((one for one in expected if is_within(key, one)), key) for key in changed_keys} == set(
         expected
@@ -189,7 +192,8 @@ def test_a_command_gives_the_recipe_of_0_6_the_first_time_and_again(recorded, tm
     case, (*_, last) = recorded(name, "0.6.0"), (CASES | CASES_SINCE_0_5)[name]
     for state in ("before", "after"):
         home = restore(case[state], tmp_path / case["home"])
-        assert differing_keys(execute(last, home), case["recipe"]) == []
+        changed_keys = set(differing_keys(execute(last, home), case["recipe"]))
+        assert changed_keys <= (set() if case[state] else NEW_SINCE_0_6)
         shutil.rmtree(home)
 
 

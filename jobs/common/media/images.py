@@ -72,6 +72,11 @@ pi_heif.register_heif_opener(decode_threads=1, thumbnails=False, depth_images=Fa
 MAX_ENLARGEMENT = 2.0
 """The largest factor by which a training image may be upscaled. More would teach the model to blur."""
 
+LARGE_PIXELS = 2_000_000
+"""The number of pixels above which `decode_covering` may reduce a JPEG."""
+
+_FULL_SIZE = "nextscale.full_size"
+
 _BACKGROUND_TOLERANCE = 4
 """The tolerance in 8-bit values within which a background counts as one colour. JPEG adds a little noise."""
 
@@ -114,6 +119,30 @@ def decode_reduced(data: bytes, side: int, max_pixels: int = MAX_PIXELS) -> tupl
     with _decoding(data):
         picture, width, height = _decode(data, max_pixels, side)
         return _to_rgb(picture), width, height
+
+
+def decode_covering(data: bytes, side: int | None, max_pixels: int = MAX_PIXELS) -> Image.Image:
+    """Decode an image like `decode`, but reduce a large JPEG as far as both sides keep `side` pixels.
+
+    If `side` is None, nothing is reduced. `get_full_size` returns the size before the reduction.
+    """
+    with _decoding(data):
+        opened, width, height = _decode(data, max_pixels, covered=side)
+        image = _to_rgb(opened)
+    image.info[_FULL_SIZE] = width, height
+    return image
+
+
+def get_full_size(image: Image.Image) -> tuple[int, int]:
+    """Return the full width and height of a result of `decode_covering`, or the size of any other image."""
+    size: tuple[int, int] = image.info.get(_FULL_SIZE, image.size)
+    return size
+
+
+def choose_decoded_side(schedule: ScaleSchedule) -> int:
+    """Return the `side` of `decode_covering` for a schedule. It leaves the last halving to Lanczos."""
+    short, long = sorted((schedule.width, schedule.height))
+    return max(2 * short, long)
 
 
 def decode_rgba(data: bytes, max_pixels: int = MAX_PIXELS) -> Image.Image:
@@ -199,10 +228,13 @@ def _decoding(data: bytes) -> Iterator[None]:
         raise _explain_damage(data, error) from error
 
 
-def _decode(data: bytes, max_pixels: int, side: int | None = None) -> tuple[Image.Image, int, int]:
+def _decode(
+    data: bytes, max_pixels: int, side: int | None = None, covered: int | None = None
+) -> tuple[Image.Image, int, int]:
     """Decode an image and turn it upright, keeping the colour mode of its file.
 
     Return the image with its full width and height. See `decode_reduced` for `side`.
+    `covered` is the `side` of `decode_covering`.
     """
     if not data:
         raise DecodeError("empty_file", "0 bytes")
@@ -220,6 +252,8 @@ def _decode(data: bytes, max_pixels: int, side: int | None = None) -> tuple[Imag
     if side is not None:
         factor = max(1, min(max(width, height), 4 * min(width, height)) // side)
         picture.draft(None, (max(1, width // factor), max(1, height // factor)))
+    elif covered is not None and width * height > LARGE_PIXELS:
+        picture.draft(None, (covered, covered))
     is_deep = picture.mode in ("RGB", "RGBA") and ";16" in str(getattr(picture, "tile", ""))
     picture.load()
     if is_deep:

@@ -27,7 +27,7 @@ from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.charts.bars import histogram
 from nextscale.jobs.common.charts.sheets import contact_sheet
 from nextscale.jobs.common.encoders.memory import worker_bytes
-from nextscale.jobs.common.media.images import decode
+from nextscale.jobs.common.media.images import decode_covering
 from nextscale.jobs.common.runtime.batch_runner import ON_CPU, Runner
 from nextscale.jobs.common.runtime.decoding import LazyImage
 from nextscale.jobs.common.runtime.earlier import Earlier, earlier_rows
@@ -65,6 +65,9 @@ from nextscale.jobs.ingest.sources.shards import read_shards
 SHEET_PICTURES = 24
 SEMANTIC = "tokenizer/semantic"
 """The asset key of the semantic encoder, which is an input only if the project trains that encoder."""
+
+_DECODED_SIDE = 512
+"""The side that a reduced JPEG keeps. It is the largest input of the SigLIP and CLIP encoders."""
 
 _COLUMNS = ("sample_id", "source", "status", "reason", "detail", "shard", "width", "height")
 _ROW = ("sample_id", "source", "shard", "bytes", "sha256", "width", "height", *RATED)
@@ -182,7 +185,8 @@ class EmbedWorker:
 
     def _lazy(self, row: Row, data: bytes) -> LazyImage:
         pixels = row.get("width", 0) * row.get("height", 0)
-        return LazyImage(partial(decode, data, self._settings.max_pixels), pixels)
+        side = _DECODED_SIDE if self._runner.settings.reduced_decoding else None
+        return LazyImage(partial(decode_covering, data, side, self._settings.max_pixels), pixels)
 
     def _row(self, row: Row, vector_D: Halves, aesthetic: float) -> Row:
         if not (np.isfinite(vector_D).all() and math.isfinite(aesthetic)):

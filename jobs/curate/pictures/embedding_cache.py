@@ -31,7 +31,9 @@ class EmbeddingCache:
     """A file cache of embeddings for one combination of encoder, device type, precision and batch size."""
 
     def __init__(self, folder: str, encoder: str, runner: Runner) -> None:
-        rounding = runner.settings.model_dump(include={"precision", "batch_size"}, exclude_defaults=True)
+        rounding = runner.settings.model_dump(
+            include={"precision", "batch_size", "reduced_decoding"}, exclude_defaults=True
+        )
         self._folder, self._key = folder, [_FORMAT, encoder, runner.device, *sorted(rounding.items())]
 
     def may_have(self, planned: Sequence[Row]) -> bool:

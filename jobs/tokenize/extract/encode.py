@@ -119,6 +119,8 @@ class Encoder:
     read_again: bool = False
     """Whether a predicted image is repeated as a conditioning image if its document continues after it."""
     views: Views | None = None
+    reduces: bool = False
+    """Whether a large JPEG is decoded at a reduced size."""
 
     def encode(self, documents: Iterable[tuple[Document, Media]], prefetch: int = 0) -> Piece:
         """Encode documents into rows of TOKENS_SCHEMA, with a refusal for each document that fails.
@@ -136,7 +138,7 @@ class Encoder:
 
         def decode(pair: tuple[Document, Media]) -> Prepared | Refusal:
             with budget.reserve(load(*pair).bytes):
-                return prepare(*pair, self.schedules, self.views)
+                return prepare(*pair, self.schedules, self.views, self.reduces)
 
         prepared = ahead(documents, decode, lambda pair: load(*pair, resized), prefetch, threads)
         places = self._iter_images(prepared, piece)

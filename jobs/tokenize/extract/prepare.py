@@ -15,7 +15,14 @@ import numpy.typing as npt
 
 from nextscale.infra.outputs.document import Document, ImageSegment, format_id
 from nextscale.jobs.common.formats.curated_tars import Media
-from nextscale.jobs.common.media.images import DecodeError, decode, fit_to, require_size
+from nextscale.jobs.common.media.images import (
+    DecodeError,
+    choose_decoded_side,
+    decode_covering,
+    fit_to,
+    get_full_size,
+    require_size,
+)
 from nextscale.jobs.common.runtime.ahead import Load
 from nextscale.jobs.common.runtime.attempts import UNEXPECTED, die
 from nextscale.jobs.tokenize.extract.settings import Views
@@ -76,13 +83,20 @@ class Prepared:
 
 
 def prepare(
-    document: Document, media: Media, schedules: Sequence[ScaleSchedule], views: Views | None = None
+    document: Document,
+    media: Media,
+    schedules: Sequence[ScaleSchedule],
+    views: Views | None = None,
+    reduces: bool = False,
 ) -> Prepared | Refusal:
-    """Decode and resize the images of a document. Any failure is returned as a `Refusal`."""
+    """Decode and resize the images of a document. Any failure is returned as a `Refusal`.
+
+    With `reduces`, a large JPEG is decoded at a reduced size.
+    """
     images = [segment for segment in document.segments if isinstance(segment, ImageSegment)]
     views = views_of(document, views)
     try:
-        pictures = tuple(_picture(image, media[image.member], schedules, views) for image in images)
+        pictures = tuple(_picture(image, media[image.member], schedules, views, reduces) for image in images)
         return Prepared(document, pictures)
     except MemoryError:
         die()
@@ -101,13 +115,16 @@ def load(document: Document, media: Media, resized: int | None = None) -> Load:
 
 
 def _picture(
-    image: ImageSegment, data: bytes, schedules: Sequence[ScaleSchedule], views: Views | None
+    image: ImageSegment, data: bytes, schedules: Sequence[ScaleSchedule], views: Views | None, reduces: bool
 ) -> Picture:
     if hashlib.sha256(data).hexdigest() != image.sha256:
         raise DecodeError("checksum", f"{image.member} is not the image that curation stored")
+    side = (
+        choose_decoded_side(canvas(nearest(schedules, image.width, image.height), views)) if reduces else None
+    )
     # Curation has already accepted the image's pixel count, so use it as the decoding limit.
-    picture = decode(data, image.width * image.height)
-    schedule = nearest(schedules, *picture.size)
+    picture = decode_covering(data, side, image.width * image.height)
+    schedule = nearest(schedules, *get_full_size(picture))
     if image.loss:
         require_size(picture, schedule.width, schedule.height)
     return Picture(schedule, np.asarray(fit_to(picture, canvas(schedule, views))), image.loss, views=views)

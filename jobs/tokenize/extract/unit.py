@@ -66,6 +66,7 @@ def load_encoder(plan: Plan) -> Encoder:
         plan.seed,
         settings.read_again,
         settings.tokens.views,
+        bool(plan.inference.reduced_decoding),
     )
 
 

@@ -24,7 +24,12 @@ from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import Document
 from nextscale.infra.outputs.splits import TRAIN, VALIDATION
 from nextscale.jobs.common.formats.tar_index import mark_damaged
-from nextscale.jobs.common.media.images import DecodeError, decode, fit_to
+from nextscale.jobs.common.media.images import (
+    DecodeError,
+    choose_decoded_side,
+    decode_covering,
+    fit_to,
+)
 from nextscale.jobs.common.media.tensors import to_floats
 from nextscale.jobs.common.runtime.prefetch import load_ahead, spare_cores
 from nextscale.jobs.curate.t2i.tar_offsets import PictureRef as PictureRef
@@ -82,7 +87,7 @@ class Pictures:
         self.refs = refs
         self._device = device
         self._room = cache_bytes
-        self._cache: dict[tuple[int, str], npt.NDArray[np.uint8]] = {}
+        self._cache: dict[tuple[int, str, bool], npt.NDArray[np.uint8]] = {}
 
     def one(self, number: int, schedules: Sequence[ScaleSchedule]) -> tuple[Tensor, ScaleSchedule]:
         """Return one image as [1, 3, H, W] in [-1, 1], and the schedule closest to its aspect ratio."""
@@ -90,13 +95,15 @@ class Pictures:
         schedule = nearest(schedules, ref.width, ref.height)
         return self.batch(Batch(schedule, [number])), schedule
 
-    def batch(self, batch: Batch) -> Tensor:
+    def batch(self, batch: Batch, reduces: bool = False) -> Tensor:
         """Decode a batch's images into a tensor [B, 3, H, W] with values in [-1, 1].
+
+        With `reduces`, a large JPEG is decoded at a reduced size.
 
         Raises:
             UserError: an image can no longer be decoded.
         """
-        pixels_BHW3 = np.stack([self._pixels(number, batch.schedule) for number in batch.numbers])
+        pixels_BHW3 = np.stack([self._pixels(number, batch.schedule, reduces) for number in batch.numbers])
         return self._to_device(torch.from_numpy(pixels_BHW3))
 
     def batches(self, batches: Iterable[Batch], workers: int) -> Generator[Tensor, None, None]:
@@ -108,11 +115,11 @@ class Pictures:
         for pixels_BHW3 in load_ahead(_decode_all, wanted, workers):
             yield self._to_device(pixels_BHW3)
 
-    def _pixels(self, number: int, schedule: ScaleSchedule) -> npt.NDArray[np.uint8]:
-        key = (number, schedule.name)
+    def _pixels(self, number: int, schedule: ScaleSchedule, reduces: bool) -> npt.NDArray[np.uint8]:
+        key = (number, schedule.name, reduces)
         if key in self._cache:
             return self._cache[key]
-        pixels_HW3 = _decode(self.refs[number], schedule)
+        pixels_HW3 = _decode(self.refs[number], schedule, reduces)
         if pixels_HW3.nbytes <= self._room:
             self._room -= pixels_HW3.nbytes
             self._cache[key] = pixels_HW3
@@ -127,9 +134,12 @@ def _decode_all(wanted: tuple[Sequence[PictureRef], ScaleSchedule]) -> Tensor:
     return torch.from_numpy(np.stack([_decode(ref, schedule) for ref in refs]))
 
 
-def _decode(ref: PictureRef, schedule: ScaleSchedule) -> npt.NDArray[np.uint8]:
+def _decode(ref: PictureRef, schedule: ScaleSchedule, reduces: bool = False) -> npt.NDArray[np.uint8]:
+    side = choose_decoded_side(schedule) if reduces else None
     try:
-        picture = decode(storage.read_range(ref.tar, ref.offset, ref.bytes), ref.width * ref.height)
+        picture = decode_covering(
+            storage.read_range(ref.tar, ref.offset, ref.bytes), side, ref.width * ref.height
+        )
     except DecodeError as error:
         mark_damaged(ref.tar)
         raise UserError(

@@ -67,7 +67,9 @@ def run(spec: JobSpec[CodebookSettings], report: Reporter) -> Manifest:
     runner.prepare_tokenizer(encoder)
 
     def encode(number: int) -> Tensor:
-        return encoder.features(pictures.batch(Batch(schedule, [number])))
+        # Extraction finds these latents in the cache only if it gets the same pixels.
+        reduces = bool(spec.inference.reduced_decoding)
+        return encoder.features(pictures.batch(Batch(schedule, [number]), reduces))
 
     latents = []
     with blame_autoencoder(), runner.one_at_a_time():

@@ -16,6 +16,7 @@ from PIL import Image
 from torch import Tensor
 from torch.nn import functional
 
+from nextscale.jobs.common.media.images import get_full_size
 from nextscale.jobs.common.runtime.batch_runner import Network, Runner, require_finite
 from nextscale.jobs.common.runtime.decoding import AnyImage, prepare_ahead
 from nextscale.model.encoder_config import read_encoder_config
@@ -151,7 +152,10 @@ class SubjectFinder:
     def _resize(self, image: Image.Image, frame: _Frame, rows: int, columns: int) -> Tensor:
         """Resize a photo's frame to a grid of patches, and return normalised pixels [3, height, width]."""
         patch = self._model.config.patch_size
-        box = (frame.left, frame.top, frame.left + frame.width, frame.top + frame.height)
+        full_width, full_height = get_full_size(image)
+        left, right = (x * image.width / full_width for x in (frame.left, frame.left + frame.width))
+        top, bottom = (y * image.height / full_height for y in (frame.top, frame.top + frame.height))
+        box = (left, top, right, bottom)
         small = image.resize((columns * patch, rows * patch), Image.Resampling.BICUBIC, box, reducing_gap=3)
         return torch.from_numpy((np.asarray(small, np.float32) / 255 - _MEAN) / _DEVIATION).permute(2, 0, 1)
 
@@ -178,10 +182,11 @@ class _Frame:
 
     @classmethod
     def of(cls, image: Image.Image) -> _Frame:
-        short = min(image.size)
-        width, height = (min(side, _MAX_ASPECT * short) for side in image.size)
+        full_width, full_height = size = get_full_size(image)
+        short = min(size)
+        width, height = (min(side, _MAX_ASPECT * short) for side in size)
         rows, columns = (round(side * SHORT_SIDE / short) for side in (height, width))
-        return cls((image.width - width) // 2, (image.height - height) // 2, width, height, rows, columns)
+        return cls((full_width - width) // 2, (full_height - height) // 2, width, height, rows, columns)
 
     def locate(self, attention_HW: Tensor, min_side: int) -> Square:
         """Return the square around the subject, in pixels of the photo."""

@@ -21,7 +21,7 @@ from nextscale.infra.outputs.catalogue import CATALOGUE, Counts, count_rows
 from nextscale.infra.outputs.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.encoders.memory import worker_bytes
-from nextscale.jobs.common.media.images import decode
+from nextscale.jobs.common.media.images import decode_covering
 from nextscale.jobs.common.models.errors import blame_setting
 from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.common.runtime.decoding import LazyImage
@@ -46,6 +46,9 @@ from nextscale.jobs.ingest.sources.shards import read_shards
 
 BLAMED = (SETTING, "Use a DINOv2, such as facebook/dinov2-small")
 """The recipe key and the advice to show in the error message if the DINOv2 model cannot be loaded."""
+
+_DECODED_SIDE = 336
+"""The side that a reduced JPEG keeps, which is twice the side at which its subject is searched."""
 
 _COPIED_COLUMNS = ("sample_id", "source", "status", "reason", "detail", "shard", "width", "height")
 _UNIT_COLUMNS = ("sample_id", "source", "shard", "bytes", "sha256", "width", "height")
@@ -99,12 +102,13 @@ class LocateWorker:
         found, others = take_earlier(unit.payload, self._earlier)
         order = read_record_order(only_input(self._spec, "t2i/scored"), others.shard) if found else None
         missing: list[Row] = []
+        side = _DECODED_SIDE if self._spec.inference.reduced_decoding else None
 
         def unmeasured() -> Iterator[LazyImage]:
             originals = prefetch_originals(others, self._spec.settings.source)
             for row, data in track(originals, len(others.rows)):
                 missing.append({"sample_id": row["sample_id"], "source": row["source"]})
-                load = partial(decode, data, self._spec.settings.max_pixels)
+                load = partial(decode_covering, data, side, self._spec.settings.max_pixels)
                 yield LazyImage(load, row["width"] * row["height"])
 
         for row, (square, embedding_D) in zip(missing, self._find_subjects(unmeasured()), strict=True):
