@@ -25,14 +25,23 @@ from bench.harness import kept, write_result
 from bench.scorecard.copies import Case, Result, count_result
 
 ROOT = Path(__file__).parents[2]
-SEARCHES = {"altered": (2_000, 20_000, IMAGES), "0.95": (2_000, 20_000, IMAGES), "0.9": (20_000,)}
-"""The numbers of images for altered copies, and for semantic duplicates at two thresholds."""
+SEARCHES = {
+    "0.95": (2_000, 20_000, IMAGES),
+    "0.9": (20_000,),
+    "candidates": (2_000, 20_000, IMAGES),
+    "altered": (20_000,),
+}
+"""The numbers of images for semantic duplicates at two thresholds, and for altered copies.
+
+`candidates` is the search for altered copies without the time of its alignments, which would hide how the
+rest grows. It counts all pairs, but aligns only those with one of the scorecard's cases.
+"""
 
 MAX_BEFORE = 20_000
 
 
 def run_search(checkout: Path, work: Path, search: str, images: int) -> Any:
-    """Run one search with a checkout's code, and return its CPU seconds and its pairs (copy, original)."""
+    """Run one search with a checkout's code, and return its CPU seconds, pairs (copy, original) and counts."""
     command = [sys.executable, "-P", str(ROOT / "bench/peers/copy_search.py"), str(work), search, str(images)]
     environment = os.environ | {"PYTHONPATH": str(checkout / "src"), "OMP_NUM_THREADS": "1"}
     return json.loads(subprocess.run(command, env=environment, stdout=subprocess.PIPE, check=True).stdout)
@@ -60,13 +69,13 @@ def measure(work: Path, before: Path, search: str, images: int) -> dict[str, Any
     rejected = {}
     for name, checkout in ({"after": ROOT} | ({"before": before} if images <= MAX_BEFORE else {})).items():
         run = partial(run_search, checkout, work, search, images)
-        seconds, pairs = kept(work / "searches", f"{name}-{search}-{images}", run)
+        seconds, pairs, counts = kept(work / "searches", f"{name}-{search}-{images}", run)
         rejected[name] = {copy for copy, _ in pairs}
-        figures[name] = {"cpu_seconds": round(seconds, 2), "rejected": len(pairs)}
-        if search == "altered" and images >= len(cases):
+        figures[name] = {"cpu_seconds": round(seconds, 2), "rejected": len(pairs), **counts}
+        if search.isalpha() and images >= len(cases):
             counts = score_cases(cases, pairs)
             figures[name] |= {one: counts[one] for one in ("true_positives", "false_positives", "recall")}
-        elif search != "altered" and images > MAX_BEFORE:
+        elif not search.isalpha() and images > MAX_BEFORE:
             figures[name]["missed"] = count_missed(work, float(search), pairs)
     if "before" in rejected:
         figures["rejected_by_both"] = len(rejected["before"] & rejected["after"])

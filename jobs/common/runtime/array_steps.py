@@ -41,7 +41,12 @@ class ArraySteps:
     """The number of steps that were given to workers."""
 
     def compute(
-        self, function: Callable[[Part], Array], take: Callable[[slice], Part], rows: int, noun: str
+        self,
+        function: Callable[[Part], Array],
+        take: Callable[[slice], Part],
+        rows: int,
+        noun: str,
+        cost: int = 1,
     ) -> Array:
         """Apply a function to consecutive ranges of `rows` rows, and concatenate the results.
 
@@ -51,8 +56,10 @@ class ArraySteps:
             function: a pure function. The workers of a machine share the arrays that it refers to.
             take: a function that returns the argument of `function` for a range. It runs in this process.
             noun: the name of the rows in progress reports.
+            cost: the factor by which ranges are shorter than `UNIT_ROWS`, for rows that take long.
         """
-        spans = [slice(at, min(at + UNIT_ROWS, rows)) for at in range(0, max(rows, 1), UNIT_ROWS)]
+        size = max(1, UNIT_ROWS // cost)
+        spans = [slice(at, min(at + size, rows)) for at in range(0, max(rows, 1), size)]
         if self.scratch is None or len(spans) == 1:
             return np.concatenate([function(take(span)) for span in spans])
         from nextscale.jobs.common.runtime.units import Unit, run_units  # `forget` needs no Ray.

@@ -12,6 +12,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass, field
 
+import cv2
 import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
@@ -97,7 +98,7 @@ class _Search:
 
         list(self.decide(note))
         are_copies_P = steps.compute(
-            _align_all, lambda span: list(map(self._read, pairs[span])), len(pairs), "pairs aligned"
+            _align_all, lambda span: list(map(self._read, pairs[span])), len(pairs), "pairs aligned", cost=8
         )
         self.aligned.update(zip(pairs, are_copies_P.tolist(), strict=True))
 
@@ -120,5 +121,6 @@ def _embed(table: pa.Table) -> npt.NDArray[np.int16]:
 
 
 def _align_all(pairs: list[tuple[bytes, bytes, bool]]) -> npt.NDArray[np.bool_]:
+    cv2.setNumThreads(1)  # The other cores belong to other workers.
     decoded = ((decode_thumbnail(one), decode_thumbnail(other), mirrored) for one, other, mirrored in pairs)
     return np.array([is_altered_copy(*pair) for pair in decoded], np.bool_)
