@@ -41,7 +41,7 @@ MAX_BEFORE = 20_000
 
 
 def run_search(checkout: Path, work: Path, search: str, images: int) -> Any:
-    """Run one search with a checkout's code, and return its CPU seconds, pairs (copy, original) and counts."""
+    """Run one search with a checkout, and return its CPU seconds, pairs (copy, original) and counts."""
     command = [sys.executable, "-P", str(ROOT / "bench/peers/copy_search.py"), str(work), search, str(images)]
     environment = os.environ | {"PYTHONPATH": str(checkout / "src"), "OMP_NUM_THREADS": "1"}
     return json.loads(subprocess.run(command, env=environment, stdout=subprocess.PIPE, check=True).stdout)

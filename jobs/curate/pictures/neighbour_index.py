@@ -1,7 +1,7 @@
 """Find the nearest neighbours of many embeddings with an inverted file index.
 
 k-means divides the embeddings into *cells*, and a query is compared only with the members of its nearest
-cells. The cells have a fixed mean size, so a query makes about as many comparisons in a drop of any size.
+cells. Cells are taken until they have `COMPARED` members, so a query costs as much in a drop of any size.
 
 Embeddings are vectors of integers with a length of about `LENGTH`. Their products are exact in single
 precision, and ties go to the lower row. No result therefore depends on threads, workers or the machine.
@@ -30,13 +30,14 @@ LENGTH = 2048
 MAX_EXHAUSTIVE = 4096
 """The largest number of queries that are compared with all embeddings. An index would save no time."""
 
-CELL_SIZE, PROBES, NEIGHBOURS = 256, 16, 16
+CELL_SIZE, PROBES, NEIGHBOURS = 256, 32, 16
+"""The mean size of a cell, the most cells that a query searches, and the neighbours that it returns."""
 
-_MAX_CELL_SIZE = 4096
-"""The number of a cell's members that are searched. Only nearly equal embeddings fill a cell this far."""
+COMPARED = 4096
+"""The number of embeddings after which a query takes no further cell. A larger cell is cut to this size."""
 
 _SAMPLES_PER_CELL, _ITERATIONS = 32, 4
-_BLOCK = 512
+_BLOCK = 128
 _ROW_MASK = (1 << 32) - 1
 _NO_NEIGHBOUR = np.iinfo(np.int64).max
 
@@ -73,8 +74,10 @@ class NeighbourIndex:
     def __init__(self, vectors_ND: Vectors, metric: Metric, steps: ArraySteps) -> None:
         self._vectors_ND, self._metric, self._steps = vectors_ND, metric, steps
         self._centres_CD = _fit_centres(vectors_ND, metric)
-        self._probes_NP = self._probe(vectors_ND)
-        self._members = {cell: rows[:_MAX_CELL_SIZE] for cell, rows in _group(self._probes_NP[:, 0])}
+        cells_NP = self._probe(vectors_ND)
+        self._members = {cell: rows[:COMPARED] for cell, rows in _group(cells_NP[:, 0])}
+        self._sizes_C = np.bincount(cells_NP[:, 0], minlength=len(self._centres_CD)).astype(np.int32)
+        self._probes_NP = self._limit(cells_NP)
 
     def find_earlier(self) -> Neighbours:
         """Find the neighbours of each indexed embedding among the embeddings before it."""
@@ -83,7 +86,7 @@ class NeighbourIndex:
     def find(self, queries_MD: Vectors) -> Neighbours:
         """Find the neighbours of other embeddings."""
         ends_M = np.full(len(queries_MD), len(self._vectors_ND))
-        return self._search(queries_MD, self._probe(queries_MD), ends_M)
+        return self._search(queries_MD, self._limit(self._probe(queries_MD)), ends_M)
 
     def list_compared(self, row: int) -> Ints:
         """Return all rows with which `find_earlier` compares an indexed embedding, in ascending order."""
@@ -93,6 +96,12 @@ class NeighbourIndex:
     def _probe(self, queries_MD: Vectors) -> Ints:
         find = partial(_find_cells, self._centres_CD, min(PROBES, len(self._centres_CD)))
         return self._steps.compute(find, lambda span: queries_MD[span], len(queries_MD), "images indexed")
+
+    def _limit(self, cells_MP: Ints) -> Ints:
+        """Replace the cells that follow a query's first `COMPARED` members by -1, in place."""
+        sizes_MP = self._sizes_C[cells_MP]
+        cells_MP[:, 1:][sizes_MP.cumsum(axis=1, dtype=np.int32)[:, :-1] >= COMPARED] = -1
+        return cells_MP
 
     def _search(self, queries_MD: Vectors, probes_MP: Ints, ends_M: Ints) -> Neighbours:
         keys_MK = self._steps.compute(
@@ -126,8 +135,12 @@ def _find_cells(centres_CD: Singles, count: int, queries_MD: Vectors) -> Ints:
     offsets_C, cells_C = np.square(centres_CD).sum(axis=1) // 2, np.arange(len(centres_CD))
     cells_MP = np.empty((len(queries_MD), count), np.int64)
     for block in (slice(start, start + _BLOCK) for start in range(0, len(queries_MD), _BLOCK)):
-        keys_MC = _to_keys(queries_MD[block].astype(np.float32) @ centres_CD.T - offsets_C, cells_C)
-        cells_MP[block] = np.sort(np.partition(keys_MC, count - 1)[:, :count]) & _ROW_MASK
+        scores_MC = queries_MD[block].astype(np.float32) @ centres_CD.T - offsets_C
+        if count == 1:
+            cells_MP[block, 0] = scores_MC.argmax(axis=1)
+        else:
+            keys_MC = np.partition(_to_keys(scores_MC, cells_C), count - 1)
+            cells_MP[block] = np.sort(keys_MC[:, :count]) & _ROW_MASK
     return cells_MP
 
 
@@ -139,14 +152,14 @@ def _search_cells(
     `part` has the queries, their cells, and the row before which each query's neighbours must lie.
     """
     queries_MD, probes_MP, ends_M = part[0].astype(np.float32), part[1], part[2]
-    best_MK = np.full((len(queries_MD), NEIGHBOURS), _NO_NEIGHBOUR)
+    best_MK, end = np.full((len(queries_MD), NEIGHBOURS), _NO_NEIGHBOUR), ends_M.max()
     for cell, positions in _group(probes_MP.ravel()):
         if cell not in members:
             continue
+        rows = members[cell][: np.searchsorted(members[cell], end)]
+        others_ND = vectors_ND[rows].astype(np.float32)
         for start in range(0, len(positions), _BLOCK):
             some = positions[start : start + _BLOCK] // probes_MP.shape[1]
-            rows = members[cell][members[cell] < ends_M[some].max()]
-            others_ND = vectors_ND[rows].astype(np.float32, copy=False)
             keys_MN = _to_keys(metric.compare(queries_MD[some], others_ND), rows)
             keys_MN[rows >= ends_M[some, None]] = _NO_NEIGHBOUR
             best_MK[some] = np.partition(np.hstack([best_MK[some], keys_MN]), NEIGHBOURS - 1)[:, :NEIGHBOURS]

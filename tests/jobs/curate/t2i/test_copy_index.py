@@ -20,7 +20,7 @@ from nextscale.jobs.curate.pictures.semantic_search import find_semantic_duplica
 
 @pytest.fixture(autouse=True)
 def _small_index(monkeypatch):
-    for name, value in {"MAX_EXHAUSTIVE": 0, "CELL_SIZE": 8, "PROBES": 4}.items():
+    for name, value in {"MAX_EXHAUSTIVE": 0, "CELL_SIZE": 8, "COMPARED": 40}.items():
         monkeypatch.setattr(neighbour_index, name, value)
     monkeypatch.setattr(array_steps, "UNIT_ROWS", 16)
 
