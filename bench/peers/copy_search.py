@@ -36,7 +36,8 @@ def skip_pairs_of_tiles() -> Counter[str]:
         counts.update(aligned=1, aligning_ns=time.process_time_ns() - start)
         return is_copy
 
-    (find_originals if HAS_INDEX else align).__globals__["is_altered_copy"] = align_unless_tiles
+    for caller in (find_copies_within, *([find_originals] if HAS_INDEX else [])):
+        caller.__globals__["is_altered_copy"] = align_unless_tiles
     return counts
 
 

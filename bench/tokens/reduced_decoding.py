@@ -27,8 +27,8 @@ SIZE, TILE = (4000, 3000), 345
 def build_mosaic(photos: Iterator[Path]) -> bytes:
     """Return a JPEG that is covered with the next photos."""
     mosaic = Image.new("RGB", SIZE)
-    for corner in product(*(range(0, side, TILE) for side in SIZE)):
-        mosaic.paste(Image.open(next(photos)), corner)
+    for left, top in product(*(range(0, side, TILE) for side in SIZE)):
+        mosaic.paste(Image.open(next(photos)), (left, top))
     return encode_image(mosaic, "JPEG", quality=90)
 
 
