@@ -16,8 +16,9 @@ from PIL import Image
 from torch import Tensor
 from torch.nn import functional
 
+from nextscale.jobs.common.media.images import get_full_size
 from nextscale.jobs.common.runtime.batch_runner import Network, Runner, require_finite
-from nextscale.jobs.common.runtime.decoding import AnyImage
+from nextscale.jobs.common.runtime.decoding import AnyImage, prepare_ahead
 from nextscale.model.encoder_config import read_encoder_config
 from nextscale.model.pretrained import load_published
 
@@ -28,6 +29,8 @@ COARSE_SIDE = 6
 """The number of DINOv2 patches along each side of a photo in the coarse search, which makes 84 pixels."""
 
 SETTING = "curation.t2i.main_subject.encoder"
+
+_AHEAD = 32
 
 _MAX_ASPECT = 3
 """The largest aspect ratio at which a whole photo is searched for its subject.
@@ -103,7 +106,6 @@ class SubjectFinder:
         self._runner = runner
         self._coarse = Network(self._attend_coarsely, self._shrink, cpu_batch=8)
 
-    @torch.no_grad()
     def find(self, image: Image.Image, min_side: int) -> tuple[Square, Tensor]:
         """Return the square around an RGB photo's subject, in pixels, and the photo's unit embedding [D].
 
@@ -113,8 +115,19 @@ class SubjectFinder:
         Raises:
             UserError: memory ran out, or the network gives values that are not finite.
         """
+        return self._locate(*self._prepare(image), min_side)
+
+    def find_each(self, images: Iterable[AnyImage], min_side: int) -> list[tuple[Square, Tensor]]:
+        """Return the result of `find` for each photo, while threads decode and resize the next photos."""
+        prepared = prepare_ahead(images, self._prepare, _AHEAD, self._runner.on_gpu)
+        return [self._locate(*one, min_side) for one in prepared]
+
+    def _prepare(self, image: Image.Image) -> tuple[_Frame, Tensor]:
         frame = _Frame.of(image)
-        pixels_CHW = self._resize(image, frame, frame.rows, frame.columns)
+        return frame, self._resize(image, frame, frame.rows, frame.columns)
+
+    @torch.no_grad()
+    def _locate(self, frame: _Frame, pixels_CHW: Tensor, min_side: int) -> tuple[Square, Tensor]:
         with self._runner.one_at_a_time(), self._runner.autocast():
             attention_1HW, embedding_1D = self._attend(pixels_CHW[None])
         return frame.locate(attention_1HW[0], min_side), embedding_1D[0]
@@ -139,7 +152,10 @@ class SubjectFinder:
     def _resize(self, image: Image.Image, frame: _Frame, rows: int, columns: int) -> Tensor:
         """Resize a photo's frame to a grid of patches, and return normalised pixels [3, height, width]."""
         patch = self._model.config.patch_size
-        box = (frame.left, frame.top, frame.left + frame.width, frame.top + frame.height)
+        full_width, full_height = get_full_size(image)
+        left, right = (x * image.width / full_width for x in (frame.left, frame.left + frame.width))
+        top, bottom = (y * image.height / full_height for y in (frame.top, frame.top + frame.height))
+        box = (left, top, right, bottom)
         small = image.resize((columns * patch, rows * patch), Image.Resampling.BICUBIC, box, reducing_gap=3)
         return torch.from_numpy((np.asarray(small, np.float32) / 255 - _MEAN) / _DEVIATION).permute(2, 0, 1)
 
@@ -166,10 +182,11 @@ class _Frame:
 
     @classmethod
     def of(cls, image: Image.Image) -> _Frame:
-        short = min(image.size)
-        width, height = (min(side, _MAX_ASPECT * short) for side in image.size)
+        full_width, full_height = size = get_full_size(image)
+        short = min(size)
+        width, height = (min(side, _MAX_ASPECT * short) for side in size)
         rows, columns = (round(side * SHORT_SIDE / short) for side in (height, width))
-        return cls((image.width - width) // 2, (image.height - height) // 2, width, height, rows, columns)
+        return cls((full_width - width) // 2, (full_height - height) // 2, width, height, rows, columns)
 
     def locate(self, attention_HW: Tensor, min_side: int) -> Square:
         """Return the square around the subject, in pixels of the photo."""

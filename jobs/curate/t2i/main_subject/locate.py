@@ -21,7 +21,7 @@ from nextscale.infra.outputs.catalogue import CATALOGUE, Counts, count_rows
 from nextscale.infra.outputs.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.encoders.memory import worker_bytes
-from nextscale.jobs.common.media.images import decode
+from nextscale.jobs.common.media.images import decode_covering
 from nextscale.jobs.common.models.errors import blame_setting
 from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.common.runtime.decoding import LazyImage
@@ -34,7 +34,7 @@ from nextscale.jobs.curate.originals import (
     Row,
     ShardRows,
     plan_units,
-    read_originals,
+    prefetch_originals,
     select_rows,
     take_earlier,
 )
@@ -46,6 +46,9 @@ from nextscale.jobs.ingest.sources.shards import read_shards
 
 BLAMED = (SETTING, "Use a DINOv2, such as facebook/dinov2-small")
 """The recipe key and the advice to show in the error message if the DINOv2 model cannot be loaded."""
+
+_DECODED_SIDE = 336
+"""The side that a reduced JPEG keeps, which is twice the side at which its subject is searched."""
 
 _COPIED_COLUMNS = ("sample_id", "source", "status", "reason", "detail", "shard", "width", "height")
 _UNIT_COLUMNS = ("sample_id", "source", "shard", "bytes", "sha256", "width", "height")
@@ -99,12 +102,13 @@ class LocateWorker:
         found, others = take_earlier(unit.payload, self._earlier)
         order = read_record_order(only_input(self._spec, "t2i/scored"), others.shard) if found else None
         missing: list[Row] = []
+        side = _DECODED_SIDE if self._spec.inference.reduced_decoding else None
 
         def unmeasured() -> Iterator[LazyImage]:
-            originals = read_originals(others, self._spec.settings.source, skip_changed=True)
+            originals = prefetch_originals(others, self._spec.settings.source)
             for row, data in track(originals, len(others.rows)):
                 missing.append({"sample_id": row["sample_id"], "source": row["source"]})
-                load = partial(decode, data, self._spec.settings.max_pixels)
+                load = partial(decode_covering, data, side, self._spec.settings.max_pixels)
                 yield LazyImage(load, row["width"] * row["height"])
 
         for row, (square, embedding_D) in zip(missing, self._find_subjects(unmeasured()), strict=True):
@@ -121,10 +125,10 @@ class LocateWorker:
     def _find_subjects(self, images: Iterator[LazyImage]) -> list[tuple[Square, Tensor]]:
         """Return each photo's square and embedding. Without photos, the network is not loaded."""
         settings = self._spec.settings
-        if not settings.coarse:
-            return [self._finder.find(image.load(), settings.min_side) for image in images]
-        first = next(images, None)
-        return self._finder.find_coarsely(chain([first], images), settings.min_side) if first else []
+        if (first := next(images, None)) is None:
+            return []
+        find = self._finder.find_coarsely if settings.coarse else self._finder.find_each
+        return find(chain([first], images), settings.min_side)
 
     @cached_property
     def _finder(self) -> SubjectFinder:
