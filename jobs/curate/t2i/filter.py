@@ -12,6 +12,7 @@ import pyarrow as pa
 from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.common.runtime.array_steps import open_array_steps
 from nextscale.jobs.curate.catalogue import in_order, kept_rows
 from nextscale.jobs.curate.originals import UNPADDED_BOX
 from nextscale.jobs.curate.pictures.decisions import decide, reject_altered_copies
@@ -35,7 +36,8 @@ def run(spec: JobSpec[FilterSettings], report: Reporter) -> Manifest:
     )
     if wanted.altered_copies:
         catalogue = catalogue.append_column("thumbnail", read_scores(folder, _THUMBNAILS)["thumbnail"])
-        catalogue = in_order(reject_altered_copies(catalogue, wanted.captions, report), HIDDEN)
+        with open_array_steps(spec, report) as steps:
+            catalogue = in_order(reject_altered_copies(catalogue, wanted.captions, report, steps), HIDDEN)
     show_filtered(Output(spec.output), report, catalogue, folder, sorted(wanted.scores))
     kept = kept_rows(catalogue)
     figures = {
