@@ -18,7 +18,7 @@ S = "stages.finetune."
 
 def begin_before_layers(home, *settings):
     """Store `finetune` as a release did that had neither layers nor a fit for it."""
-    recipe = begin(str(home), "finetune", ["format=2", *settings]).recipe
+    recipe = begin(str(home), "finetune", ["format=2", "inference.reduced_decoding=null", *settings]).recipe
     (home / "recipes/layers.json").unlink()
     return recipe
 
