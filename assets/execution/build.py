@@ -9,7 +9,7 @@ step is defined.
 
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from functools import partial
 from itertools import dropwhile
@@ -41,10 +41,10 @@ from nextscale.assets.execution.memory_check import check_gpus_of, fit_spec_to_g
 from nextscale.assets.execution.metadata import output_metadata, page_description
 from nextscale.assets.execution.model_check import check_models_of
 from nextscale.assets.execution.plugin_check import check_plugins_of, require_trusted_plugins
-from nextscale.assets.execution.pools import pool_of
+from nextscale.assets.execution.pools import has_raised_gpu_limit, pool_of
 from nextscale.assets.execution.reporter import DagsterReporter
 from nextscale.assets.execution.request_limits import lock_services
-from nextscale.assets.execution.run_slots import decides_on_worker
+from nextscale.assets.execution.run_slots import decides_on_worker, runs_beside_others, uses_cluster
 from nextscale.assets.execution.sources import pin_listings_of_run, raw_assets
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home import running_jobs
@@ -341,7 +341,18 @@ def _build_output(
     retire_legacy_outputs(project, asset.key)
     context.log.info(f"{describe(asset.key, place.partition)} into {place.folder}")
     launch = run_on_worker if decides_on_worker(place, project) else project.launcher.run
-    return _launch_job(partial(launch, job), spec, project, context.instance, report)
+    with _take_turn_with_gpus(asset, project, context.instance, report.log):
+        return _launch_job(partial(launch, job), spec, project, context.instance, report)
+
+
+def _take_turn_with_gpus(
+    asset: JobAsset, project: Project, instance: dg.DagsterInstance, log: Callable[[str], None]
+) -> AbstractContextManager[object]:
+    """Keep a home's trainings and evaluations apart, if their pool's limit was raised only for backfills."""
+    if runs_beside_others(asset) or not (uses_cluster(project) and has_raised_gpu_limit(instance)):
+        return nullcontext()
+    on_wait = partial(log, "another training or evaluation is running; waiting for it to finish")
+    return in_turn(_locate_locks(project, instance) / "gpus", on_wait)
 
 
 def _check_remaining_steps(

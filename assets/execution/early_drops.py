@@ -14,7 +14,8 @@ from nextscale.assets.home.locate import Locator, Place
 from nextscale.assets.partitions import Drops
 from nextscale.assets.selection import select
 
-_UNFINISHED = [dg.DagsterRunStatus.QUEUED, dg.DagsterRunStatus.STARTING, dg.DagsterRunStatus.STARTED]
+_BACKFILL = "dagster/backfill"
+_RECENT_RUNS = 100
 
 
 def find_awaited_output(
@@ -39,15 +40,19 @@ def find_awaited_output(
 
 
 def _is_requested(key: dg.AssetKey, drop: str, context: dg.AssetExecutionContext) -> bool:
-    name = context.run.tags.get("dagster/backfill")
-    if backfill := context.instance.get_backfill(name) if name else None:
-        if data := backfill.asset_backfill_data:
-            if drop in data.target_subset.partitions_subsets_by_asset_key.get(key, ()):
-                return True
-        elif drop in (backfill.partition_names or ()):
-            return key in context.job_def.asset_layer.selected_asset_keys
-    runs = context.instance.get_runs(dg.RunsFilter(statuses=_UNFINISHED, tags={"dagster/partition": drop}))
-    return any(
-        key in run.asset_selection if run.asset_selection else run.job_name == context.job_name
-        for run in runs
-    )
+    """Return whether a run is to build an output. A drop that has failed or was canceled is not repeated."""
+    name = context.run.tags.get(_BACKFILL)
+    runs = context.instance.get_runs(dg.RunsFilter(tags={"dagster/partition": drop}), limit=_RECENT_RUNS)
+    runs = [
+        one
+        for one in runs
+        if (key in one.asset_selection if one.asset_selection else one.job_name == context.job_name)
+    ]
+    if not all(one.is_finished for one in runs):
+        return True
+    backfill = context.instance.get_backfill(name) if name else None
+    if backfill is None or any(one.tags.get(_BACKFILL) == name and not one.is_success for one in runs):
+        return False
+    if data := backfill.asset_backfill_data:
+        return drop in data.target_subset.partitions_subsets_by_asset_key.get(key, ())
+    return drop in (backfill.partition_names or ()) and key in context.job_def.asset_layer.selected_asset_keys

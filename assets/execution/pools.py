@@ -25,6 +25,9 @@ GPU = "gpu"
 It covers trainings, token extraction, evaluations, and any other job that requests GPUs.
 """
 
+_LIMIT_NOTE = "nextscale/limit/{}"
+"""The key under which Dagster stores the limit that nextscale has last set for a pool."""
+
 _GIB_PER_RUN = 3
 """The memory to allow for a run that Dagster starts, which is a process of its own."""
 
@@ -61,7 +64,7 @@ def fit_limits_to_launcher(instance: dg.DagsterInstance, project: Project) -> No
     if uses_cluster(project):
         wanted = read_max_runs() or max(1, min(MAX_RUNS, int(read_memory_gib() / _GIB_PER_RUN)))
     for pool in storage.get_pool_limits():
-        key = f"nextscale/limit/{pool.name}"
+        key = _LIMIT_NOTE.format(pool.name)
         if (
             pool.name in (CORES, GPU)
             and pool.limit != wanted
@@ -69,3 +72,12 @@ def fit_limits_to_launcher(instance: dg.DagsterInstance, project: Project) -> No
         ):
             storage.set_concurrency_slots(pool.name, wanted)
             notes.set_cursor_values({key: str(wanted)})
+
+
+def has_raised_gpu_limit(instance: dg.DagsterInstance) -> bool:
+    """Return whether the pool `gpu` allows several runs although no user has asked for that."""
+    key = _LIMIT_NOTE.format(GPU)
+    noted = int(instance.daemon_cursor_storage.get_cursor_values({key}).get(key, 1))
+    return noted > 1 and any(
+        (one.name, one.limit) == (GPU, noted) for one in instance.event_log_storage.get_pool_limits()
+    )

@@ -20,13 +20,17 @@ from nextscale.infra.system.alive import in_turn
 from nextscale.jobs.common.vlm.settings import OpenAiEndpoint
 
 
+def find_services(asset: str, settings: BaseModel) -> set[str]:
+    """Return the names of the services to which an asset's job sends requests."""
+    return {"the websites"} if asset.endswith("/fetched") else set(_iter_servers(settings))
+
+
 @contextmanager
 def lock_services(spec: JobSpec[Any], folder: Path, log: Callable[[str], None]) -> Iterator[None]:
     """Hold a lock in `folder` for each service that a drop's job uses, waiting for other jobs if needed."""
-    services = {"the websites"} if spec.asset.endswith("/fetched") else set(_iter_servers(spec.settings))
     with ExitStack() as stack:
         # A fixed order prevents deadlocks. A training or an evaluation must not hold up curation for days.
-        for service in sorted(services) if spec.partition else ():
+        for service in sorted(find_services(spec.asset, spec.settings)) if spec.partition else ():
             on_wait = partial(log, f"another job is sending requests to {service}; waiting for it to finish")
             stack.enter_context(in_turn(folder / f"requests-{digest(service)[:16]}", on_wait))
         yield

@@ -10,6 +10,7 @@ import os
 
 from nextscale.assets.home.locate import Place
 from nextscale.assets.home.project import Project
+from nextscale.assets.job_asset import JobAsset
 from nextscale.infra.errors import UserError
 from nextscale.infra.hardware.machines import count_cores, read_memory_gib
 from nextscale.infra.launching.launch import RayJobsLauncher
@@ -27,6 +28,15 @@ _GIB_PER_LOCAL_RUN = 6
 """The memory of a run together with its workers."""
 
 _GIB_PER_THREAD, _GIB_PER_RAY_JOB = 1, 2
+
+
+def runs_beside_others(asset: JobAsset) -> bool:
+    """Return whether an asset's job prepares data, and leaves any GPU work to Ray's workers.
+
+    Trainings and evaluations run alone, because they may compute in this process and handle its signals.
+    """
+    is_data = asset.group.startswith("curation") or asset.group in ("tokens", "used", "packing", "cards")
+    return is_data and not asset.resources.without_workers
 
 
 def uses_cluster(project: Project) -> bool:

@@ -24,7 +24,8 @@ from nextscale.assets.checks.kept_records import (
 )
 from nextscale.assets.execution.build import _build_assets
 from nextscale.assets.execution.dagster_internals import without_compute_logs
-from nextscale.assets.execution.run_slots import count_run_slots, is_concurrent
+from nextscale.assets.execution.request_limits import find_services
+from nextscale.assets.execution.run_slots import count_run_slots, is_concurrent, runs_beside_others
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.dagster_records import InstanceRecords, Records
 from nextscale.assets.home.images.restoring import find_unreadable_tars
@@ -41,7 +42,6 @@ from nextscale.assets.planner.run_graph import (
     RunGraph,
     group_by_partitioning,
     group_into_chains,
-    runs_beside_others,
 )
 from nextscale.assets.planner.single_run import execute_run, refuse_empty, refuse_failed_inputs
 from nextscale.assets.planner.status import status_of
@@ -99,8 +99,17 @@ class ReadyRuns:
         self._locator = Locator(project, self._records.drops())
         self._locator.read_ahead(self._assets)
         self._is_concurrent = is_concurrent(project)
+        self._services = {
+            one.key: found
+            for one in self._assets
+            if one.partitioning == "drop"
+            and (found := find_services(one.key, one.settings(project.recipe, None)))
+        }
+        self._used_services = set[str]()
+        self._held_back: list[tuple[tuple[int, ...], _Attempt]] = []
+        """The queued runs whose service is in use. They would fill the slots while they wait for its lock."""
         self._graph = self._plan(
-            group_into_chains(self._assets, self._everything)
+            group_into_chains(self._assets, self._everything, self._services)
             if self._is_concurrent
             else group_by_partitioning(self._assets)
         )
@@ -184,6 +193,10 @@ class ReadyRuns:
         """Start queued runs in threads, or else return the run that is to execute alone in this thread."""
         while self._queue and (not threads or (self._queue[0][1].may_overlap and len(threads) < self._slots)):
             _, attempt = heapq.heappop(self._queue)
+            if (services := self._services.get(attempt.stale[0].key, set())) & self._used_services:
+                self._held_back.append((attempt.priority, attempt))
+                continue
+            self._used_services |= services
             if not attempt.may_overlap:
                 _release_models()
                 return attempt
@@ -212,6 +225,9 @@ class ReadyRuns:
     def _conclude(self, attempt: _Attempt, is_alone: bool) -> None:
         """Record the end of a run. Its error is raised at once if there is no independent work to finish."""
         run, error, built = attempt.run, attempt.error, {result.asset for result in attempt.results}
+        if services := self._services.get(attempt.stale[0].key):
+            self._used_services -= services
+            self._queue, self._held_back = sorted(self._queue + self._held_back), []
         for asset in (one for one in attempt.stale if one.key in built):
             self._finish_output(asset, run.partition)
         if error is None:
@@ -221,14 +237,15 @@ class ReadyRuns:
             raise error
         asset = next((one for one in attempt.stale if one.key not in built), attempt.stale[-1])
         self._failures[asset.key, run.partition] = error
-        self._queue = sorted(entry for entry in self._queue if self._may_start(entry[1]))
+        self._queue = sorted(entry for entry in self._queue + self._held_back if self._may_start(entry[1]))
+        self._held_back = []
         has_other_drops = run.drop >= 0 and len(self._drops[asset.family]) > 1
         if len(self._failures) == 1 and is_alone and not (has_other_drops or self._queue):
             raise error
         if self._project.on_failure:
             self._project.on_failure(asset.key, run.partition, error)
         if not self._is_concurrent:  # The first stages of a long run may not depend on the failure.
-            self._graph = self._plan(group_into_chains(self._assets, self._everything))
+            self._graph = self._plan(group_into_chains(self._assets, self._everything, self._services))
 
     def _finish_output(self, asset: JobAsset, partition: str | None) -> None:
         """Count an output as finished. After an asset's last output, require that a record is kept."""

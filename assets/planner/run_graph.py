@@ -3,11 +3,12 @@
 from __future__ import annotations
 
 import heapq
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from itertools import groupby
 
+from nextscale.assets.execution.run_slots import runs_beside_others
 from nextscale.assets.home.input_partitions import NotReadyError, partitions_read
 from nextscale.assets.home.locate import Locator
 from nextscale.assets.job_asset import JobAsset
@@ -30,22 +31,18 @@ class PlannedRun:
     followers: list[PlannedRun] = field(default_factory=list, repr=False)
 
 
-def runs_beside_others(asset: JobAsset) -> bool:
-    """Return whether an asset's job prepares data, and leaves any GPU work to Ray's workers.
-
-    Trainings and evaluations run alone, because they may compute in this process and handle its signals.
-    """
-    is_data = asset.group.startswith("curation") or asset.group in ("tokens", "used", "packing", "cards")
-    return is_data and not asset.resources.without_workers
-
-
 def group_by_partitioning(assets: Sequence[JobAsset]) -> list[list[JobAsset]]:
     """Group consecutive assets with the same partitions. This gives the fewest runs."""
     return [list(some) for _, some in groupby(assets, lambda one: (one.partitioning, one.family, one.levels))]
 
 
-def group_into_chains(assets: Sequence[JobAsset], everything: Sequence[JobAsset]) -> list[list[JobAsset]]:
-    """Group consecutive assets only where building them in one run delays no other work."""
+def group_into_chains(
+    assets: Sequence[JobAsset], everything: Sequence[JobAsset], apart: Container[str] = ()
+) -> list[list[JobAsset]]:
+    """Group consecutive assets only where building them in one run delays no other work.
+
+    The assets with the keys `apart` get runs of their own, because their drops take turns.
+    """
     upstream: dict[str, set[str]] = {}
     for asset in everything:
         upstream[asset.key] = {asset.key}.union(*(upstream.get(key, ()) for key in asset.inputs))
@@ -54,7 +51,7 @@ def group_into_chains(assets: Sequence[JobAsset], everything: Sequence[JobAsset]
         if not (runs_beside_others(last) and runs_beside_others(asset)):
             return runs_beside_others(last) == runs_beside_others(asset)
         return (
-            not (last.earlier_drops or asset.earlier_drops)
+            not any(one.earlier_drops or one.key in apart for one in (last, asset))
             and upstream[asset.key] == upstream[last.key] | {asset.key}
             and all(asset.key in upstream[one.key] for one in assets if last.key in one.inputs)
         )

@@ -162,8 +162,7 @@ def read_bytes(uri: str, limit: int | None = None) -> bytes:
     """
 
     def read(fs: Any, path: str) -> bytes:
-        size = fs.size(path)
-        if limit is not None and size > limit:
+        if limit is not None and (size := fs.size(path)) > limit:
             raise UserError(f"{size} bytes exceed the limit of {limit}", uri)
         return bytes(fs.cat_file(path))
 

@@ -35,7 +35,11 @@ def run_on_worker(job: str, spec: JobSpec[Any], report: Reporter) -> Manifest:
             raise
     try:
         messages: str = ray.get(task)
-    except (ray.exceptions.WorkerCrashedError, ray.exceptions.OutOfMemoryError) as error:
+    except (
+        ray.exceptions.WorkerCrashedError,
+        ray.exceptions.OutOfMemoryError,
+        ray.exceptions.NodeDiedError,
+    ) as error:
         fix = "If memory ran out, lower NEXTSCALE_MAX_RUNS; then run again"
         raise UserError(f"workers died on {spec.asset} [{spec.partition}]", "Ray", fix) from error
     for line in messages.splitlines():

@@ -11,13 +11,13 @@ import atexit
 import math
 import threading
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import contextmanager, suppress
 from typing import Any, Concatenate, ParamSpec, TypeVar
 
 import ray
 
-from nextscale.infra.launching.local_ray import own_ray
+from nextscale.infra.launching.local_ray import has_lost_own_ray, own_ray
 from nextscale.infra.launching.worker_pool import HOLD_SECONDS, WorkerPool
 from nextscale.infra.outputs.manifest import digest
 from nextscale.infra.preflight import own_version
@@ -119,23 +119,44 @@ def release_idle_actors(keep_processes: bool = False) -> None:
     _call_existing_pools(WorkerPool.release_idle, keep_processes)
 
 
-def make_room_for_training() -> bool:
-    """Call `WorkerPool.make_room` on every pool, and return whether any unit is still running."""
-    return any(_call_existing_pools(WorkerPool.make_room))
+def make_room_for_training(missing: Mapping[str, float]) -> None:
+    """Call `WorkerPool.make_room` on every pool."""
+    _call_existing_pools(WorkerPool.make_room, missing)
 
 
-def _call_existing_pools(method: Callable[..., Result], *arguments: Any) -> list[Result]:
-    if not ray.is_initialized():
-        return []
+@contextmanager
+def join_pool(job: str) -> Iterator[None]:
+    """Keep a job's workers during a block, even if the block's thread stalls, and then return them."""
+    ended, has_failed = threading.Event(), True
+
+    def send_heartbeats() -> None:
+        while not ended.wait(SILENCE_SECONDS / 10):
+            with suppress(RuntimeError, ray.exceptions.RayError):  # The job's own next call reports this.
+                call_pool(WorkerPool.keep_alive, job)
+
+    if not own_ray():
+        threading.Thread(target=send_heartbeats, name="pool-heartbeat", daemon=True).start()
+    try:
+        yield
+        has_failed = False
+    finally:
+        ended.set()
+        if not has_lost_own_ray():
+            call_pool(WorkerPool.leave, job, has_failed)
+
+
+def _call_existing_pools(method: Callable[..., None], *arguments: Any) -> None:
+    if not ray.is_initialized() or has_lost_own_ray():
+        return
     if session := own_ray():
-        return [method(_local_pools[session], *arguments)] if session in _local_pools else []
+        if session in _local_pools:
+            method(_local_pools[session], *arguments)
+        return
     named: list[Any] = ray.util.list_named_actors(all_namespaces=True)
-    results = []
     for name in (one["name"] for one in named if one["namespace"] == _NAMESPACE):
         with suppress(ValueError, ray.exceptions.RayError):  # The pool may be ending.
             call = getattr(ray.get_actor(name, _NAMESPACE), method.__name__).remote(*arguments)
-            results.append(ray.get(call, timeout=SILENCE_SECONDS))
-    return results
+            ray.get(call, timeout=SILENCE_SECONDS)
 
 
 def _open_cluster_pool() -> Any:

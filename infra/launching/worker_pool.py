@@ -16,8 +16,9 @@ import threading
 import time
 import uuid
 from collections import Counter
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
+from functools import cache
 from typing import Any, NamedTuple
 
 import ray
@@ -41,6 +42,8 @@ PAUSE_SECONDS = 30.0
 """The number of seconds for which no unit starts after a training has asked for room."""
 
 _START_RETRIES = 4
+
+_make_remote: Any = cache(ray.remote)
 
 
 class Shape(NamedTuple):
@@ -160,14 +163,21 @@ class WorkerPool:
             for worker in list(self._idle):
                 self._retire(worker, keep_processes)
 
-    def make_room(self) -> bool:
-        """Free resources for a training by pausing all jobs, and return whether a unit is still running."""
+    def make_room(self, missing: Mapping[str, float]) -> None:
+        """Pause all jobs and free their resources, if these cover what a waiting training is `missing`."""
         with self._changed:
-            if self._jobs:
+            counts = self._count_actors().items()
+            held = {name: sum(one.reserved.get(name, 0) * count for one, count in counts) for name in missing}
+            if self._jobs and all(held[name] + 1e-3 >= amount for name, amount in missing.items()):
                 self._paused_until = time.monotonic() + PAUSE_SECONDS
-            self._lend()
-            self.release_idle(keep_processes=True)
-            return any(job.workers for job in self._jobs.values())
+                self._lend()
+            if self._is_paused() or not self._jobs:
+                self.release_idle(keep_processes=True)
+
+    def keep_alive(self, name: str) -> None:
+        """Record that a job's process is still running."""
+        if job := self._jobs.get(name):
+            job.silent_rounds = 0
 
     def is_empty(self) -> bool:
         """Return whether the pool has neither a job nor a worker."""
@@ -195,8 +205,10 @@ class WorkerPool:
             counts = self._count_actors()
             for worker in list(self._idle):
                 shape, seconds = worker.demand.shape, now - worker.idle_since
+                # A model on a GPU is worth more than the one core that its worker holds.
+                held = {"GPU"} if shape.gpus else set(shape.reserved)
                 # With more actors than fit, an actor that restarts after a crash may be waiting for room.
-                is_in_the_way = lacking & shape.reserved.keys() or counts[shape] > worker.demand.capacity
+                is_in_the_way = lacking & held or counts[shape] > worker.demand.capacity
                 if seconds > min(IDLE_SECONDS, GRACE_SECONDS if is_in_the_way else HOLD_SECONDS):
                     self._retire(worker, keep_process=seconds < IDLE_SECONDS)
             if not self._jobs:
@@ -275,14 +287,17 @@ class WorkerPool:
         """
         demand, shape, ordered = job.demand, job.demand.shape, 0
         coming = [reference for reference, one in unclaimed.items() if one.demand.shape == shape]
+        empty, loaded = (self._find_idle(job, has_models) for has_models in (False, True))
         for number in range(wanted):
             if not self._free_memory(demand.memory_fraction, ordered + 1):
                 return number
             can_order = coming or counts[shape] < max(demand.capacity, demand.limit)
             # Another stage's models are replaced only if there is no room for one more actor.
-            idle = self._find_idle(job, False) or ([] if can_order else self._find_idle(job, True))
+            if demand.memory_fraction:  # Freeing memory may have retired idle workers.
+                empty, loaded = (self._find_idle(job, has_models) for has_models in (False, True))
+            idle = empty or ([] if can_order else loaded)
             if idle or not shape.actor_class:
-                self._give(job, idle[0] if idle else _Worker(demand))
+                self._give(job, idle.pop(0) if idle else _Worker(demand))
                 continue
             if not can_order:
                 return number
@@ -320,6 +335,5 @@ class WorkerPool:
     def _start_actor(self, demand: Demand) -> None:
         # Without `max_task_retries`, an actor would fail the calls that arrive while it restarts.
         options = {"max_restarts": -1, "max_task_retries": _START_RETRIES, **demand.shape.options}
-        actor_class: Any = demand.shape.actor_class
-        actor = ray.remote(actor_class).options(**options).remote()
+        actor = _make_remote(demand.shape.actor_class).options(**options).remote()
         self._starting[actor.unload.remote()] = _Worker(demand, actor)

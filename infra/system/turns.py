@@ -2,7 +2,9 @@
 
 A job spends most of its time waiting for Ray's workers. Its own code, and Dagster's, use libraries with
 global state, such as matplotlib and torch. A thread therefore holds the *turn*, a lock, except inside
-`waiting()`. Outside a `TurnGroup`, the functions of this module do nothing.
+`waiting()`, where it may still report progress.
+
+Outside a `TurnGroup`, the functions of this module do nothing.
 """
 
 from __future__ import annotations

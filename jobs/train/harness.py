@@ -63,10 +63,6 @@ _ENDED_BY_RAY = "running low on memory"
 """The text in an actor's cause of death which shows that Ray's memory monitor killed the actor."""
 
 _POLL_SECONDS = 0.2
-_POLLS_TO_SEE_ROOM = 25
-"""The number of polls within which Ray shows the resources that paused data jobs have freed."""
-_POLLS_BETWEEN_PAUSES = 9000
-"""The number of polls after which a waiting training pauses the data jobs again: half an hour."""
 _RECENT_POLLS = 600
 """The number of polls during which a kernel OOM kill is taken as the cause of a worker's death.
 
@@ -281,7 +277,7 @@ def find_room(team: Team, log: Log, is_asked_to_stop: Callable[[], bool] = lambd
 
     from nextscale.infra.launching.pool_access import make_room_for_training
 
-    polls, quiet_polls, patience = 0, 0, round(ROOM_SECONDS / _POLL_SECONDS)
+    polls, patience = 0, round(ROOM_SECONDS / _POLL_SECONDS)
     try:
         while True:
             cluster, free = ray.cluster_resources(), ray.available_resources()
@@ -294,12 +290,13 @@ def find_room(team: Team, log: Log, is_asked_to_stop: Callable[[], bool] = lambd
                 return replace(scaling, num_workers=room)
             if is_asked_to_stop():
                 raise StoppedError("stopped on request, while waiting for workers", "training")
-            # Data jobs pass their workers on, so room would never appear by itself. If pausing them has not
-            # helped, another training holds the resources, and they go on for a while.
-            if quiet_polls % _POLLS_BETWEEN_PAUSES >= _POLLS_TO_SEE_ROOM or not make_room_for_training():
-                quiet_polls += 1
             if polls % _POLLS_PER_REQUEST == 0:
                 request_resources(bundles=[needs] * team.most)
+                # Data jobs pass their workers on to each other, so room would never appear by itself.
+                wanted = team.least if room < team.least else possible
+                make_room_for_training(
+                    {name: wanted * need - free.get(name, 0) for name, need in needs.items()}
+                )
             if polls == patience:
                 each = " and ".join(f"{number:g} {name}" for name, number in needs.items())
                 log(f"waiting for resources for {team.least} workers, each with {each}; {room} would fit now")

@@ -79,7 +79,7 @@ class ArraySteps:
 def open_array_steps(spec: JobSpec[Any], report: Reporter) -> Iterator[ArraySteps]:
     """Yield a runner that uses a job's workers, and remove its files once the block has succeeded."""
     scratch = storage.join(spec.output, "steps")
-    steps = ArraySteps(report, scratch, Resources(workers=spec.resources.workers))
+    steps = ArraySteps(report, scratch, Resources(workers=spec.resources.workers, stage=spec.resources.stage))
     yield steps
     if steps.started:
         storage.remove(scratch)

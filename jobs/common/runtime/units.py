@@ -9,7 +9,7 @@ A job borrows its workers from a `WorkerPool`, which passes them on from one dro
 
 A stage with a single unit does not start a local Ray, and runs in one child process instead.
 
-Ray Data could do the same work, but its workers idle between short units.
+Ray Data could do the same work, but it ends its actors with each dataset, and so with each drop.
 """
 
 from __future__ import annotations
@@ -35,10 +35,10 @@ from nextscale.infra.hardware.freed_memory import release_freed_memory
 from nextscale.infra.hardware.gpu_presence import may_have_gpu
 from nextscale.infra.job import Resources
 from nextscale.infra.launching.local_ray import capacity, ensure_ray, own_ray
-from nextscale.infra.launching.pool_access import call_pool, release_idle_actors
+from nextscale.infra.launching.pool_access import call_pool, join_pool, release_idle_actors
 from nextscale.infra.launching.worker_pool import IDLE_SECONDS as IDLE_SECONDS
 from nextscale.infra.launching.worker_pool import MOST_IDLE as MOST_IDLE
-from nextscale.infra.launching.worker_pool import Demand, Shape, WorkerPool
+from nextscale.infra.launching.worker_pool import Demand, Lease, Shape, WorkerPool
 from nextscale.infra.outputs.manifest import Output, Receipt
 from nextscale.infra.preflight import require_version
 from nextscale.infra.reporter import Reporter
@@ -61,7 +61,7 @@ The limit is very high, because such a unit needs many restarts to isolate the r
 """
 
 _POLL_SECONDS = 0.25
-"""The longest time between two of a job's calls to the worker pool."""
+"""The interval at which a job with queued units asks the worker pool for more workers."""
 
 
 @dataclass(frozen=True)
@@ -250,13 +250,8 @@ def _run_on_ray(
             return task.remote(unit, output, shared)
         return actor.do.options(max_task_retries=tries - 1).remote(unit, shared, demand.job, demand.stage)
 
-    has_failed = True
-    with waiting():
-        try:
-            yield from _schedule(pending, demand, submit)
-            has_failed = False
-        finally:
-            call_pool(WorkerPool.leave, demand.job, has_failed)
+    with waiting(), join_pool(demand.job):
+        yield from _schedule(pending, demand, submit)
 
 
 def _describe_demand(resources: Resources, is_class: bool, worker_bytes: int) -> Demand:
@@ -294,13 +289,13 @@ def _schedule(
     running: dict[Any, tuple[Unit[Any], str]] = {}
     finished: list[Any] = []
     spare: list[str] = []
+    lease = Lease({}, is_paused=False)
     try:
         while queued or running:
             raise_if_canceled()
-            left, timeout = len(queued) + len(running), 0 if running else _POLL_SECONDS
-            lease = call_pool(WorkerPool.exchange, demand, left, spare, timeout)
-            if lease.error:
-                raise RuntimeError(f"a worker cannot start\n{lease.error}")
+            if queued or finished or spare:
+                left = len(queued) + sum(name in lease.workers for _, name in running.values())
+                lease = _exchange_workers(demand, left, spare, 0 if running else _POLL_SECONDS)
             for reference in finished:
                 unit, name = running.pop(reference)
                 # The pool ends the workers of a process that was suspended, which is not the unit's fault.
@@ -320,6 +315,13 @@ def _schedule(
     finally:
         for reference in running:
             ray.cancel(reference)
+
+
+def _exchange_workers(demand: Demand, units: int, returned: list[str], timeout: float) -> Lease:
+    lease = call_pool(WorkerPool.exchange, demand, units, returned, timeout)
+    if lease.error:
+        raise RuntimeError(f"a worker cannot start\n{lease.error}")
+    return lease
 
 
 def _has_died(finished: Any) -> bool:

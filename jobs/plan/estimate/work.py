@@ -636,7 +636,7 @@ def _duplicate_search_cost(step: Step, drop: float, has_earlier_drops: bool) -> 
     `bench/curation/duplicates.py`. Perceptual signatures and embeddings are counted as uncompressed.
     """
     if step.job == "curate.t2i.select" and step.settings.selection.min_similarity is not None:
-        return drop / 2 / 40e6, 0  # All pairs within the drop are compared.
+        return min(drop / 2 / 40e6, 3e-4), 0  # Only a small drop has all its pairs compared.
     if not has_earlier_drops:
         return 0, 0
     return (1e-5, 1300) if step.settings.min_similarity is None else (2.5e-4, 1300 + 4800)

@@ -16,7 +16,7 @@ from small_project import small_recipe
 from tests.waiting import wait_for_exit, wait_until
 
 from nextscale.assets.execution.build import asset_key, build_assets
-from nextscale.assets.execution.pools import ensure_limits, fit_limits_to_launcher
+from nextscale.assets.execution.pools import ensure_limits, fit_limits_to_launcher, has_raised_gpu_limit
 from nextscale.assets.execution.request_limits import lock_services
 from nextscale.assets.execution.run_slots import count_run_slots
 from nextscale.assets.execution.sources import report_drops
@@ -202,6 +202,11 @@ def test_a_drop_that_a_backfill_starts_too_early_gets_the_drop_before_it(curated
         return dg.materialize(assets, selection=keys, instance=instance, **options).success
 
     assert not backfill_last_drop("alone", drops[-1:])
+    tags = {"dagster/backfill": "failed", "dagster/partition": drops[0]}
+    instance.add_run(
+        dg.DagsterRun("job", status=dg.DagsterRunStatus.FAILURE, asset_selection=set(keys), tags=tags)
+    )
+    assert not backfill_last_drop("failed", drops)
     assert backfill_last_drop("all", drops)
     for one in expected:
         assert read_files(one.folder.replace(curated[0].home, project.home)) == read_files(one.folder)
@@ -216,8 +221,23 @@ def test_the_pools_allow_several_runs_only_on_a_cluster(tmp_path, instance, monk
     monkeypatch.setenv("NEXTSCALE_MAX_RUNS", "5")
     assert fit_limits("in_process") == {"cores": 1, "gpu": 1}
     assert fit_limits("ray_jobs") == {"cores": 5, "gpu": 5}
+    assert has_raised_gpu_limit(instance)
     instance.event_log_storage.set_concurrency_slots("gpu", 2)
+    assert not has_raised_gpu_limit(instance)
     assert fit_limits("in_process") == {"cores": 1, "gpu": 2}
+
+
+def test_drops_that_need_one_service_start_one_by_one_and_in_order(
+    ray_session, tmp_path, instance, monkeypatch
+):
+    monkeypatch.setenv("NEXTSCALE_MAX_RUNS", "3")
+    monkeypatch.setattr("nextscale.assets.planner.ready_runs.find_services", lambda *_: {"a server"})
+    started = []
+    fail_jobs(
+        monkeypatch, lambda spec: started.append((spec.partition, len(find_running_jobs(str(tmp_path)))))
+    )
+    list(materialize_stale(Project(small_recipe(*TINY), str(tmp_path)), instance, "t2i/scored"))
+    assert started == [(drop, 1) for drop in DROPS["t2i"]]
 
 
 def name_server(url):

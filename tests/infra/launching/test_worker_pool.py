@@ -139,3 +139,11 @@ def test_the_limits_of_workers_and_memory_hold_for_all_jobs_together():
     pool.leave(first.job, has_failed=False)
     assert borrow(second) == 3
     assert [borrow(Demand(Shape(None), stage, 4, 8, memory_fraction=0.25)) for stage in "cde"] == [3, 1, 0]
+
+
+@pytest.mark.parametrize(("missing", "is_paused"), [({"CPU": 2}, True), ({"CPU": 2, "GPU": 1}, False)])
+def test_jobs_pause_only_if_they_hold_what_a_training_lacks(missing, is_paused):
+    pool, demand = WorkerPool(), Demand(Shape(None, cpus=1), None, 2, 2)
+    pool.exchange(demand, 5, [], 0)
+    pool.make_room(missing)
+    assert pool.exchange(demand, 5, [], 0).is_paused == is_paused

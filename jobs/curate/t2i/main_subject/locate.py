@@ -73,7 +73,7 @@ def run(spec: JobSpec[LocateSettings], report: Reporter) -> Manifest:
         spec.resources,
         arguments=(spec, earlier_rows(spec.earlier, SUFFIX)),
         noun="images",
-        worker_bytes=worker_bytes([spec.settings.encoder]) if len(units) > 1 else 0,
+        worker_bytes=worker_bytes([spec.settings.encoder]) if len(units) > 1 or spec.resources.stage else 0,
     )
     files = [file for receipt in receipts for file in receipt.files]
     schema = pa.schema([SCHEMA.field(name) for name in ("source", *MEASURES)])
