@@ -89,7 +89,7 @@ def run(spec: JobSpec[EmbedSettings], report: Reporter) -> Manifest:
     cache = (spec.cache, identity) if spec.cache and encoder != OWN else None
     units = plan_units(select_rows(kept, _ROW), read_shards(folder))
     arguments = (output, spec.settings, trained, cache, spec, earlier_rows(spec.earlier, SUFFIX), folder)
-    needed = _worker_bytes(spec.settings, trained) if len(units) > 1 else 0
+    needed = _worker_bytes(spec.settings, trained) if len(units) > 1 or spec.resources.stage else 0
     receipts = run_units(
         output,
         units,
