@@ -56,7 +56,8 @@ def stop_on_signals(
     Raises:
         KeyboardInterrupt: a signal has arrived. It also replaces any error that follows the signal.
     """
-    asking = threading.Thread(target=_ask_or_interrupt, args=(output, log), daemon=True)
+    ended = threading.Event()
+    asking = threading.Thread(target=_ask_or_interrupt, args=(output, log, ended), daemon=True)
     handlers = _SignalHandlers(asking, has_begun)
     # a run that was killed before it could stop leaves its request behind
     storage.tidy(storage.join(output, _FILE))
@@ -74,6 +75,7 @@ def stop_on_signals(
             asking.join()
             raise KeyboardInterrupt
     finally:
+        ended.set()
         handlers.restore()
         storage.tidy(storage.join(output, _FILE))
 
@@ -110,11 +112,12 @@ class _SignalHandlers:
             self._asking.start()
 
 
-def _ask_or_interrupt(output: str, log: Callable[[str], None]) -> None:
+def _ask_or_interrupt(output: str, log: Callable[[str], None], ended: threading.Event) -> None:
     try:
         ask_to_stop(output)
     except Exception:  # a checkpoint could not be written either, so stop at once
-        signal.raise_signal(signal.SIGINT)
+        if not ended.is_set():  # After a second Ctrl-C, the signal would hit whatever runs next.
+            signal.raise_signal(signal.SIGINT)
     else:
         with suppress(OSError):  # the terminal may be closed
             log("stopping after this step, with a checkpoint; interrupt again to stop at once")

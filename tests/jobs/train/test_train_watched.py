@@ -102,6 +102,23 @@ def test_a_second_interrupt_does_not_wait(make_spec):
     assert finished_steps(spec.output) == []
 
 
+def test_a_stop_request_that_fails_after_the_second_interrupt_sends_no_third(make_spec, monkeypatch):
+    ended, threads, sent, send = threading.Event(), [], [], signal.raise_signal
+
+    def fail_late(_output):
+        threads.append(threading.current_thread())
+        ended.wait()
+        raise OSError("the folder is gone")
+
+    monkeypatch.setattr("nextscale.jobs.train.stopping.ask_to_stop", fail_late)
+    monkeypatch.setattr(signal, "raise_signal", sent.append)
+    with pytest.raises(KeyboardInterrupt):
+        run(make_spec("run"), At(2, lambda: [send(signal.SIGINT) for _ in range(2)]))
+    ended.set()
+    wait_until(lambda: threads and not threads[0].is_alive(), "the request to fail")
+    assert sent == []
+
+
 @pytest.mark.usefixtures("ray_session")
 @pytest.mark.chaos
 def test_two_workers_sample_and_stop_together(make_spec):
