@@ -119,7 +119,8 @@ class _LiveLines(Progress):
 
     def get_renderables(self) -> Iterator[Text]:
         # An area that is taller than the terminal could not be redrawn.
-        tasks, most = self.tasks, max(1, (self.console.height - 1) // 3)
+        tasks = self.tasks
+        most = max(1, (self.console.height - 1) // 3) if tasks else 0
         for task in tasks[:most]:
             progress: ProgressSnapshot = task.fields["job"].snapshot()
             yield self._render_heading(task.description, task.fields["place"], progress.seconds)

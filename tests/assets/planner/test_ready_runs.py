@@ -13,7 +13,7 @@ import dagster as dg
 import pytest
 from dagster._core.execution.backfill import PartitionBackfill
 from small_project import small_recipe
-from tests.waiting import wait_for_exit, wait_until
+from tests.waiting import DEADLINE_SECONDS, wait_for_exit, wait_for_thread, wait_until
 
 from nextscale.assets.execution.build import asset_key, build_assets
 from nextscale.assets.execution.pools import ensure_limits, fit_limits_to_launcher, has_raised_gpu_limit
@@ -87,13 +87,13 @@ def test_a_slow_drop_holds_up_only_what_depends_on_it(tmp_path):
 def test_drops_that_overlap_give_the_same_bytes(request, curated, tmp_path, instance, monkeypatch):
     monkeypatch.setenv("NEXTSCALE_MAX_RUNS", "4")
     request.addfinalizer((stdout := os.fdopen(os.dup(1), "w")).close)
-    both_started, run = threading.Barrier(2, timeout=120), InProcessLauncher.run
+    both_started, run = threading.Barrier(2), InProcessLauncher.run
 
     def run_together(self, job, spec, report):
         if spec.asset == "t2i/scored":
             assert os.path.sameopenfile(1, stdout.fileno())
             with waiting():
-                both_started.wait()
+                both_started.wait(DEADLINE_SECONDS)
         return run(self, job, spec, report)
 
     monkeypatch.setattr(InProcessLauncher, "run", run_together)
@@ -268,7 +268,7 @@ def test_jobs_take_turns_with_a_server_or_the_websites(tmp_path, first, second, 
         (thread := threading.Thread(target=run_second)).start()
         wait_until(lambda: lines, "the second job")
         assert ("sending" not in lines) == waits
-    thread.join()
+    wait_for_thread(thread, "the second job")
     assert lines[-1] == "sending"
     assert "secret" not in lines[0]
 

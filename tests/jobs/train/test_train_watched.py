@@ -107,7 +107,7 @@ def test_a_stop_request_that_fails_after_the_second_interrupt_sends_no_third(mak
 
     def fail_late(_output):
         threads.append(threading.current_thread())
-        ended.wait()
+        wait_until(ended.is_set, "the training to end")
         raise OSError("the folder is gone")
 
     monkeypatch.setattr("nextscale.jobs.train.stopping.ask_to_stop", fail_late)

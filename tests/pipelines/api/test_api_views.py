@@ -133,6 +133,18 @@ def test_a_narrow_terminal_keeps_the_count_and_gets_no_stacked_lines(encoding):
     assert stream.getvalue().isascii() == (encoding == "ascii")
 
 
+def test_jobs_that_do_not_fit_on_the_screen_are_counted_by_asset():
+    outputs = [("t2i/scored" if number < 30 else "tokens/t2i", f"t2i-{number:04}") for number in range(40)]
+    with make_bars(80) as view:
+        view.bars.console.height = 24
+        view.position.expect(40, outputs)
+        for output in outputs:
+            view.watch(*output).progress(1, 4, "images")
+        shown = draw(view, 80)
+    assert "t2i/scored [t2i-0001]  asset 2 of 40" in shown[2]
+    assert shown[14:] == ["  and 33 more: t2i/scored 23, tokens/t2i 10"]
+
+
 def test_the_rate_starts_again_with_each_phase_of_a_job(clock):
     with make_bars(80) as view:
         report = view.watch("evaluation/sft/metrics", None)
