@@ -32,7 +32,9 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.launching.launch import InProcessLauncher
 from nextscale.infra.system.turns import waiting
 from nextscale.jobs.common.vlm.settings import OpenAiEndpoint, SourceText
+from nextscale.pipelines.api.build import build
 from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
+from nextscale.pipelines.workspace.home import Workspace
 
 TINY = ["sources.t2i.count=24", "sources.t2i.shard_records=8", "sources.t2i.drop_shards=1"]
 DROPS = {family: [f"{family}-{number:04}" for number in range(3)] for family in FAMILIES}
@@ -146,13 +148,13 @@ def test_the_drops_that_do_not_need_a_failed_drop_finish(ray_session, tmp_path, 
     assert len({(one.asset, one.partition) for one in results}) == len(results)
 
 
-def test_a_stage_that_fails_for_every_drop_is_given_up(tmp_path, instance, monkeypatch):
+def test_a_stage_that_keeps_failing_is_given_up_and_the_summary_names_its_drops(tmp_path, monkeypatch, capfd):
     monkeypatch.setenv("NEXTSCALE_MAX_RUNS", "1")
     fail_jobs(monkeypatch, lambda _: True)
-    project = Project(small_recipe(*TINY, "sources.t2i.count=80"), str(tmp_path))
-    with pytest.raises(UserError, match="t2i-0000"):
-        list(materialize_stale(project, instance, "t2i/scored"))
-    assert instance.get_runs_count() == 3
+    with pytest.raises(UserError, match="t2i-0000: the store is gone"):
+        build(Workspace(str(tmp_path), small_recipe(*TINY, "sources.t2i.count=80")), "t2i/scored")
+    names = ", ".join(f"t2i/scored [{drop}]" for drop in DROPS["t2i"])
+    assert f"failed: {names}" in capfd.readouterr().err.splitlines()
 
 
 def test_two_drops_are_scored_at_once_and_an_interrupt_ends_both(
