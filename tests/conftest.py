@@ -85,6 +85,10 @@ signal.signal(signal.SIGHUP, signal.SIG_DFL)
 # Some environments set the terminal's width, but output to a pipe must be as wide as its lines.
 os.environ.pop("COLUMNS", None)
 
+# A larger machine would overlap runs, but many tests count runs or must not start Ray.
+if (os.cpu_count() or 1) >= 4:
+    os.environ.setdefault("NEXTSCALE_MAX_RUNS", "1")
+
 remember_charts()
 
 # No timed assertions: a busy machine must not fail a test.
