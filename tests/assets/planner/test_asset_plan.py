@@ -145,7 +145,7 @@ def test_what_dagster_does_not_know_is_shown_but_not_made_again(
     assert latest(instance, asset_key("t2i/topics"), "t2i-0001")
 
 
-def test_a_failed_check_stops_the_walk_with_one_line(
+def test_a_failed_check_stops_its_drop_with_one_line(
     curated: Curated, tmp_path: Path, instance: dg.DagsterInstance
 ) -> None:
     project, _, results = curated
@@ -161,10 +161,10 @@ def test_a_failed_check_stops_the_walk_with_one_line(
     made: list[str] = []
     with pytest.raises(UserError, match=r"^t2i/captioned \[t2i-0000\]: check decodable failed: .*\.png does"):
         made.extend(result.asset for result in materialize_stale(project, instance, "t2i/*"))
-    assert made == [f"t2i/{stage}" for stage in STAGES[:-1]]
+    assert made == [f"t2i/{stage}" for stage in (*STAGES[:-1], *STAGES)]
     found = {(s.asset, s.partition): s.state for s in statuses(project, instance)}
     assert found["t2i/captioned", "t2i-0000"] == "failed"
-    assert found["t2i/captioned", "t2i-0001"] == "missing"
+    assert found["t2i/captioned", "t2i-0001"] == "fresh"
 
 
 def test_a_failed_input_is_not_passed_by_selecting_what_comes_after(
