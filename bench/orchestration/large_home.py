@@ -44,7 +44,7 @@ _SETTINGS = [
     *("stages.finetune.steps=2", "stages.finetune.warmup_steps=1"),
 ]
 _SAME_ROWS = ("t2i/topics", "t2i/balanced", "t2i/deduplicated")
-"""The stages whose catalogue is a hard link to that of `t2i/filtered`, to save time and disk space."""
+"""The stages that reuse the catalogue of `t2i/filtered` through a hard link, to save time and disk space."""
 
 
 def build_home(folder: Path, records: int) -> None:

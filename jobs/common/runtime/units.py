@@ -412,7 +412,7 @@ class _StageActor:
         return _do(unit, output, work)
 
     def unload(self, stage: str | None = None) -> None:
-        """Free the object that processes this actor's units, and all models but those of `stage`."""
+        """Free the object that processes this actor's units, and every model that `stage` did not load."""
         had_work, self._work, self._job_name = self._work is not None, None, ""
         if switch_stage(stage) or had_work:
             gc.collect()
