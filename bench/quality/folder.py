@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import os
 import re
 import subprocess
 import sys
@@ -49,14 +50,20 @@ def main() -> None:
     write_result(RESULTS[options.recipe], figures | {"changes": options.changes}, PACKAGES)
 
 
-def timed_run(arguments: list[str]) -> dict[str, Any]:
-    """Call `nextscale run`, echo its progress, and return its times, memory, counts, losses and metrics."""
+def timed_run(arguments: list[str], checkout: Path | None = None) -> dict[str, Any]:
+    """Call `nextscale run`, echo its progress, and return its times, memory, counts, losses and metrics.
+
+    With a `checkout`, the command runs that folder's code instead of the installed code.
+    """
+    environment = {**os.environ, "PYTHONPATH": str(checkout / "src")} if checkout else None
     program = str(Path(sys.executable).parent / "nextscale")
     command = [program, "run", "--json", *arguments]
     figures: dict[str, Any] = {}
     start, busy = time.monotonic(), _busy_seconds()
     with TemporaryFile() as out, ThreadPoolExecutor(1) as pool:
-        with subprocess.Popen(command, stdout=out, stderr=subprocess.PIPE, text=True) as process:
+        with subprocess.Popen(
+            command, stdout=out, stderr=subprocess.PIPE, text=True, env=environment
+        ) as process:
             peak_bytes = pool.submit(_measure_peak_memory, process)
             for line in process.stderr or ():
                 seconds = round(time.monotonic() - start)
