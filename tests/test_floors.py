@@ -61,6 +61,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "jobs.tokenize.tokenizer.pretrained_names",
         "jobs.train.checkpoint_files",
         "jobs.train.pack_shuffle",
+        "jobs.train.readings",
         "jobs.train.so_far",
         "jobs.common.vlm.review",
     },

@@ -20,6 +20,7 @@ from nextscale.jobs.common.fingerprints.pins import apply_pins
 from nextscale.jobs.curate.corrections.settings import CORRECTED_IMAGES
 from nextscale.jobs.evaluate.settings import CAPTIONS
 from nextscale.jobs.tokenize.tokenizer.settings import Level
+from nextscale.jobs.train.readings import report_readings, size_stage
 from nextscale.jobs.train.settings import Previews
 
 PREVIEW_JOB = "nextscale.jobs.evaluate.watched:run"
@@ -60,7 +61,7 @@ def with_previews(spec: JobSpec[Any], locator: Locator, captioned: list[str]) ->
 def describe_data(place: Place, locator: Locator, captioned: list[str]) -> Iterator[str]:
     """Yield log lines that describe a training stage's data.
 
-    They give the number of documents and epochs, the token mixture, the paths of the contact sheets, and the
+    They give the number of documents and their readings or epochs, the token mixture, the paths of the contact sheets, and the
     number of heavily cropped images.
     """
     recipe, name = locator.project.recipe, place.asset.key.removeprefix("training/")
@@ -68,10 +69,14 @@ def describe_data(place: Place, locator: Locator, captioned: list[str]) -> Itera
     figures = packs.manifest.metadata if packs.manifest else {}
     if not figures.get("packs"):
         return
-    steps = stage.on(figures["packs"], figures["tokens"]).steps
+    steps = size_stage(stage, figures).steps
     shares = ", ".join(f"{share:.0%} {family}" for family, share in figures["mixture"].items())
     passes = (steps - stage.resumed_steps) * stage.packs_per_step / figures["packs"]
-    yield f"data: {figures['documents']:,} documents with repeats; tokens: {shares}; {passes:,.1f} epochs"
+    data = f"data: {figures['documents']:,} documents with repeats; tokens: {shares}"
+    if readings := report_readings(name, stage, figures):
+        yield from (data, *readings.lines, *(f"warning: {line}" for line in readings.warnings))
+    else:
+        yield f"{data}; {passes:,.1f} epochs"
     for key, folders in packs.upstream.items():
         if folders and (sheet := Output(folders[0]).pictures().get("decoded_back")):
             yield f"{key.removeprefix('tokens/')} as the model will see it: {sheet}"

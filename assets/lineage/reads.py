@@ -12,6 +12,7 @@ from __future__ import annotations
 from array import array
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
+from itertools import islice
 
 import numpy as np
 import numpy.typing as npt
@@ -21,10 +22,15 @@ from nextscale.assets.home.locate import Place
 from nextscale.assets.lineage.home import files
 from nextscale.assets.pack.packing import PACKS
 from nextscale.infra.files import storage
-from nextscale.infra.outputs.manifest import read_table
+from nextscale.infra.outputs.manifest import find_manifest, read_table
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.train.checkpoint_files import files_by_step, is_finished
-from nextscale.jobs.train.pack_shuffle import count_begun_epochs, shuffle_packs
+from nextscale.jobs.train.pack_shuffle import (
+    POSITIONS,
+    count_begun_epochs,
+    find_first_position,
+    shuffle_packs,
+)
 
 
 @dataclass(frozen=True)
@@ -37,6 +43,8 @@ class Reading:
     steps: int
     seed: int
     resumed_steps: int = 0
+    first_position: int = 0
+    """The number of positions in the sequence of all epochs that earlier stages have read."""
 
     def find_steps(self, numbers: Sequence[int]) -> list[int]:
         """Return the step, counted from 1, of each time that the training read one of the given packs.
@@ -59,14 +67,17 @@ class Reading:
 
     def list_read_packs(self) -> list[int]:
         """Return the numbers of the packs that the training read at least once."""
-        return next(([self.numbers[at] for at in np.sort(order_P)] for _, order_P in self._iter_epochs()), [])
+        # The first epoch may be only the rest of one, so the second can add packs.
+        orders = [order_P for _, order_P in islice(self._iter_epochs(), 2)]
+        return [self.numbers[at] for at in np.unique(np.concatenate(orders))] if orders else []
 
     def _iter_epochs(self) -> Iterator[tuple[int, npt.NDArray[np.int64]]]:
         """Yield the number of packs that were read before each epoch, and the indices that it read."""
         total, packs = (self.steps - self.resumed_steps) * self.packs_per_step, len(self.numbers)
-        first = count_begun_epochs(packs, self.packs_per_step, self.resumed_steps)
-        for epoch, start in enumerate(range(0, total, packs), first):
-            yield start, shuffle_packs(packs, self.seed, epoch)[: total - start]
+        first, skipped = divmod(self.first_position, packs)
+        first += count_begun_epochs(packs, self.packs_per_step, self.resumed_steps)
+        for epoch, start in enumerate(range(-skipped, total if total > 0 else -skipped, packs), first):
+            yield max(0, start), shuffle_packs(packs, self.seed, epoch)[max(0, -start) : total - start]
 
 
 def find_reading(training: Place, recipe: Recipe | None, packs: Place | None) -> Reading | None:
@@ -90,11 +101,23 @@ def find_reading(training: Place, recipe: Recipe | None, packs: Place | None) ->
         if training.manifest
         else max(list_saved_steps(training), default=0)
     )
-    return (
-        Reading(numbers, stage.packs_per_step, steps, recipe.training_seed, stage.resumed_steps)
-        if numbers and steps is not None
-        else None
-    )
+    if not numbers or steps is None:
+        return None
+    first = _find_first_position(training, len(numbers)) if stage.readings and not stage.resume_from else 0
+    if first is None:
+        return None
+    return Reading(numbers, stage.packs_per_step, steps, recipe.training_seed, stage.resumed_steps, first)
+
+
+def _find_first_position(training: Place, packs: int) -> int | None:
+    """Return where a training with `readings` began in the order of its packs, or None if that is unknown."""
+    if training.manifest:
+        return int(training.manifest.metadata[POSITIONS]["first"])
+    earlier = [one for key, some in training.upstream.items() if key.startswith("training/") for one in some]
+    if not earlier:
+        return 0
+    previous = find_manifest(earlier[0])
+    return find_first_position(packs, previous.metadata) if previous else None
 
 
 def list_saved_steps(training: Place) -> list[int]:

@@ -23,7 +23,7 @@ from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import parse_id
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.scores.settings import score_key
-from nextscale.jobs.pack.settings import _COMPOSED, LEFT_OUT, PackSettings
+from nextscale.jobs.pack.settings import _COMPOSED, LEFT_OUT, USAGE, PackSettings, Rebalancing
 
 PACKS, HELD_OUT = "data/packs-", "data/held-out-"
 """The path prefixes of the files with training packs, and of the files with held-out (validation) packs."""
@@ -81,7 +81,10 @@ def assets(recipe: Recipe, stage: str, tokens: Sequence[JobAsset]) -> list[JobAs
 
 
 def _settings(recipe: Recipe, stage: str) -> PackSettings:
-    section = recipe.packed_stages[stage]
+    section, rebalancing = recipe.packed_stages[stage], None
+    if section.readings:
+        replayed = tuple(name for name in section.mixture if name not in recipe.stages[stage].mixture)
+        rebalancing = Rebalancing(max_oversampling=section.readings.max_oversampling, fixed=replayed)
     return PackSettings(
         stage_name=stage,
         mixture=section.mixture,
@@ -91,6 +94,7 @@ def _settings(recipe: Recipe, stage: str) -> PackSettings:
         model=recipe.model,
         packs_per_step=section.packs_per_step,
         forgotten=tuple(sorted(map(parse_id, recipe.forgotten))),
+        rebalancing=rebalancing,
     )
 
 
@@ -262,6 +266,13 @@ def _mixture(output: Published) -> Verdict:
         for name, weight in output.settings.mixture.items()
         if weight and (portions[name].family if name in portions else name) not in left_out
     }
+    if usage := output.manifest.metadata.get(USAGE):
+        # The portions that rebalancing has not limited must keep the recipe's proportions.
+        limited = {name: usage["shares"][name] for name in usage["limited"]}
+        fixed = {name: wanted[name] / sum(wanted.values()) for name in output.settings.rebalancing.fixed}
+        others = {name: one for name, one in wanted.items() if name not in limited | fixed}
+        rest = 1 - sum((limited | fixed).values())
+        wanted = limited | fixed | {name: rest * one / sum(others.values()) for name, one in others.items()}
     tokens: Counter[str] = Counter()
     longest: Counter[str] = Counter()
     for batch in _catalogue(output, "status", "portion", "tokens", "packs"):

@@ -15,6 +15,7 @@ import numpy as np
 
 from nextscale.jobs.pack.measure import RANGES, read_range, read_sums
 from nextscale.jobs.pack.records import DOCUMENT, Ints, Keys, Records, join
+from nextscale.jobs.pack.settings import Packing, Rebalancing, Usage
 from nextscale.jobs.pack.steps import Context
 
 
@@ -45,6 +46,56 @@ def needed_repeats(available: Mapping[str, int], mixture: Mapping[str, float]) -
     """Return how often each portion must be repeated so that the mixture uses every token at least once."""
     room = max(available[name] / weight for name, weight in mixture.items())
     return {name: weight * room / max(1, available[name]) for name, weight in mixture.items()}
+
+
+def rebalance(
+    available: Mapping[str, float], mixture: Mapping[str, float], rebalancing: Rebalancing | None
+) -> Mapping[str, float]:
+    """Return the mixture's weights, lowered for portions that are too small for them.
+
+    No portion gets more than `max_oversampling` times its share of the `available` tokens. The other portions
+    divide the rest in their own proportions, so the weights keep their sum.
+    """
+    if rebalancing is None or rebalancing.max_oversampling is None:
+        return mixture
+    own = [name for name in mixture if name not in rebalancing.fixed]
+    left = unlimited = sum(mixture[name] for name in own)
+    per_token = rebalancing.max_oversampling * left / sum(available[name] for name in own)
+    weights = dict(mixture)
+    # The scarcest portion comes first, because the weight that it gives up can push the next over the limit.
+    for name in sorted(own, key=lambda name: available[name] / mixture[name]):
+        weights[name] = min(per_token * available[name], mixture[name] * left / unlimited)
+        left, unlimited = left - weights[name], unlimited - mixture[name]
+    return weights
+
+
+def choose_tokens(
+    available: Mapping[str, int],
+    mixture: Mapping[str, float],
+    packing: Packing,
+    rebalancing: Rebalancing | None = None,
+) -> dict[str, float]:
+    """Return the number of tokens to pack from each portion, with rebalancing and the packing's repeats."""
+    weights = rebalance(available, mixture, rebalancing)
+    repeats = needed_repeats(available, weights) if packing.repeat_scarce else packing.repeats
+    return wanted_tokens(available, weights, repeats)
+
+
+def describe_usage(
+    available: Mapping[str, int],
+    wanted: Mapping[str, float],
+    mixture: Mapping[str, float],
+    rebalancing: Rebalancing,
+) -> Usage:
+    """Summarise how packs with the `wanted` tokens of each portion use the `available` ones."""
+    shares = {name: tokens / sum(wanted.values()) for name, tokens in wanted.items()}
+    own = [name for name in mixture if name not in rebalancing.fixed]
+    return Usage(
+        shares=shares,
+        limited=[name for name in own if shares[name] < 0.999 * mixture[name] / sum(mixture.values())],
+        repeats={name: wanted[name] / available[name] for name in own},
+        mean_repeats=sum(wanted[name] for name in own) / sum(available[name] for name in own),
+    )
 
 
 def cost_per_token(sums: Mapping[str, Mapping[str, float]], mixture: Mapping[str, float]) -> float:

@@ -34,17 +34,18 @@ from nextscale.jobs.pack.measure import measure
 from nextscale.jobs.pack.mixture import (
     Cut,
     available_tokens,
+    choose_tokens,
     cost_per_token,
+    describe_usage,
     make_cut,
-    needed_repeats,
-    wanted_tokens,
+    rebalance,
 )
 from nextscale.jobs.pack.packers import Limits
 from nextscale.jobs.pack.portions import Mixture
 from nextscale.jobs.pack.records import Cost, Ints
 from nextscale.jobs.pack.scarce_families import ScarceFamilies
 from nextscale.jobs.pack.scatter import UNIT_DOCUMENTS, scatter
-from nextscale.jobs.pack.settings import Packing
+from nextscale.jobs.pack.settings import Packing, Rebalancing, Usage
 from nextscale.jobs.pack.split import FIRST_PACKS, UNIT_BYTES
 from nextscale.jobs.pack.steps import Context, Steps
 
@@ -83,6 +84,7 @@ class Request:
     """The name by which error messages refer to this packing."""
     scarce: ScarceFamilies = field(default_factory=ScarceFamilies)
     """The result of `packing.min_held_out`. The families that it leaves out are not in `mixture`."""
+    rebalancing: Rebalancing | None = None
 
     @property
     def choice(self) -> Choice:
@@ -116,6 +118,8 @@ class Plan:
     held_out_packs: int
     scattered: list[Receipt]
     listed: list[Receipt]
+    usage: Usage | None = None
+    """How the packs use each portion, if the request has `rebalancing`."""
 
 
 def make_plan(request: Request, output: Output, report: Reporter, resources: Resources) -> Plan:
@@ -151,12 +155,13 @@ def make_plan(request: Request, output: Output, report: Reporter, resources: Res
     own = Limits(limits.tokens, np.inf if packing.packer == "fixed_length" else limits.cost)
     most = own if packing.oversize == "reject" else Limits(limits.tokens, np.inf)
     steps.do("measure", windows, partial(measure, context=context, limits=most))
+    cuts, usage = _cuts(request, context, report)
     work = partial(
         assign,
         context=context,
         limits=own,
         packer=packing.packer,
-        cuts=_cuts(request, context, report),
+        cuts=cuts,
         held_out_windows=_held_out_windows(packing.held_out, scattered, len(windows)),
     )
     assigned = steps.do(_STEP, windows, work)
@@ -167,7 +172,7 @@ def make_plan(request: Request, output: Output, report: Reporter, resources: Res
         raise UserError(f"{first_packs[-1]} packs are too many to number", request.place, "Raise max_tokens")
     publish_chunks(output, FIRST_PACKS, [first_packs.astype("<i8").tobytes()])
     listed = steps.do("catalogue", windows, partial(list_documents, context=context, first_packs=first_packs))
-    return Plan(context, limits, groups, sum(packs), sum(held_out_packs), scattered, listed)
+    return Plan(context, limits, groups, sum(packs), sum(held_out_packs), scattered, listed, usage)
 
 
 def _limits(request: Request, scattered: Sequence[Receipt]) -> Limits:
@@ -189,11 +194,12 @@ def _limits(request: Request, scattered: Sequence[Receipt]) -> Limits:
         name: {"tokens": float(tokens), "cost": float(request.cost.of(tokens, pairs))}
         for name, (_, tokens, pairs) in totals.items()
     }
-    mean = cost_per_token(sums, request.mixture.weights)
+    available = {name: one["tokens"] for name, one in sums.items()}
+    mean = cost_per_token(sums, rebalance(available, request.mixture.weights, request.rebalancing))
     return Limits(request.packing.max_tokens, request.packing.fill * request.packing.max_tokens * mean)
 
 
-def _cuts(request: Request, context: Context, report: Reporter) -> tuple[Cut, ...]:
+def _cuts(request: Request, context: Context, report: Reporter) -> tuple[tuple[Cut, ...], Usage | None]:
     """Decide how often the documents of each data subset are packed, to match the mixture's weights.
 
     If many tokens are left unused, log which subset is too scarce.
@@ -205,9 +211,7 @@ def _cuts(request: Request, context: Context, report: Reporter) -> tuple[Cut, ..
     sums = {name: int(ranges.sum()) for name, ranges in tokens.items()}
     _require_packable(request, [name for name, total in sums.items() if total])
     weights, packing = request.mixture.weights, request.packing
-    wanted = wanted_tokens(
-        sums, weights, needed_repeats(sums, weights) if packing.repeat_scarce else packing.repeats
-    )
+    wanted = choose_tokens(sums, weights, packing, request.rebalancing)
     used = sum(wanted.values()) / sum(sums.values())
     if used < 1 - LEFT_OUT:
         repeats = packing.repeats
@@ -216,10 +220,11 @@ def _cuts(request: Request, context: Context, report: Reporter) -> tuple[Cut, ..
         report.log(
             f"{scarce} is scarce: the mixture uses {used:.0%} of the tokens. Lower its weight, or set {more}"
         )
-    return tuple(
+    cuts = tuple(
         make_cut(context, number, ranges, wanted[name])
         for number, (name, ranges) in enumerate(tokens.items())
     )
+    return cuts, describe_usage(sums, wanted, weights, request.rebalancing) if request.rebalancing else None
 
 
 def _held_out_windows(share: float, scattered: Sequence[Receipt], windows: int) -> int:

@@ -35,7 +35,7 @@ from nextscale.jobs.pack.portions import Mixture
 from nextscale.jobs.pack.records import Cost
 from nextscale.jobs.pack.regroup import plan_shuffle
 from nextscale.jobs.pack.scarce_families import ScarceFamilies, find_scarce_families
-from nextscale.jobs.pack.settings import _COMPOSED, PackSettings
+from nextscale.jobs.pack.settings import _COMPOSED, USAGE, PackSettings
 from nextscale.jobs.pack.show import pack_fill, packer_bars
 from nextscale.jobs.pack.split import split
 from nextscale.jobs.pack.steps import Steps, receipt
@@ -109,6 +109,7 @@ def make_request(
         forgotten=with_composed(with_derived(settings.forgotten, derived), inputs.get(_COMPOSED, ())),
         dialogue=settings.model.text_tokenizer if settings.dialogue else None,
         place=f"packing of stage {settings.stage_name!r}",
+        rebalancing=settings.rebalancing,
     )
     if not settings.packing.min_held_out:
         return request
@@ -170,6 +171,7 @@ def _pack(spec: JobSpec[PackSettings], output: Output, report: Reporter) -> Rece
         "bytes": sum(entry.bytes for entry in packs),
     }
     figures |= request.scarce.to_metadata() if request.packing.min_held_out else {}
+    figures |= {USAGE: plan.usage.model_dump()} if plan.usage else {}
     return receipt(_ALL, *files, counts=counts, **figures)
 
 

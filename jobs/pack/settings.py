@@ -7,7 +7,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from nextscale.infra.config.section import Section, _is_empty
+from nextscale.infra.config.section import Section, _is_empty, is_none
 from nextscale.infra.outputs.document import Family
 from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.curate.scores.licence_settings import Licence
@@ -18,6 +18,9 @@ _COMPOSED = "in_context/composed"
 
 LEFT_OUT = "left_out"
 """The key in the manifest of packs with the reason why `min_held_out` left out a family, by family."""
+
+USAGE = "usage"
+"""The key of the `Usage` in the manifest of packs. Only the packs of a stage with `readings` have it."""
 
 
 class Portion(Section):
@@ -101,6 +104,28 @@ class Packing(Section):
     """
 
 
+class Rebalancing(Section):
+    """The limit with which packing keeps a stage with `readings` from reading a small family too often."""
+
+    max_oversampling: float | None
+    """The limit on a portion's share of the mixture, divided by its share of the data. None: no limit."""
+    fixed: tuple[str, ...] = ()
+    """The portions that are not the user's records, such as replay images. They keep their share."""
+
+
+class Usage(Section):
+    """How packs use the records of each portion of the mixture."""
+
+    shares: dict[str, float]
+    """Each portion's fraction of the tokens, after rebalancing."""
+    limited: list[str]
+    """The portions whose share rebalancing has lowered."""
+    repeats: dict[str, float]
+    """How often the packs hold the average record of each portion that is not fixed."""
+    mean_repeats: float
+    """The mean of `repeats`, weighted by each portion's tokens."""
+
+
 class PackSettings(Section):
     """The settings of the job that builds `packs/<stage>`.
 
@@ -123,3 +148,5 @@ class PackSettings(Section):
     """
     forgotten: tuple[int, ...] = ()
     """The sample ids that were taken down with `nextscale forget`, which no pack may contain."""
+    rebalancing: Rebalancing | None = Field(default=None, exclude_if=is_none)
+    """The limit on each portion's share, if the stage has `readings`."""

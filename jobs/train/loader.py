@@ -59,6 +59,8 @@ class PackOrder:
     """Whether to shuffle as release 0.1.0 did, so that a training it began can finish its epoch."""
     resumed_steps: int = 0
     """The number of steps that read other packs. A new epoch begins after them."""
+    first_position: int = 0
+    """The number of positions in the sequence of all epochs that earlier stages have read."""
 
     def __post_init__(self) -> None:
         if self.packs < 1:
@@ -75,11 +77,15 @@ class PackOrder:
         Every process gets `share` packs. If the packs of a step do not divide evenly, some processes get a
         filler pack with zero loss weight, because every process must take part in every collective operation.
         """
-        epochs = count_begun_epochs(self.packs, self.packs_per_step, self.resumed_steps)
-        first = epochs * self.packs + (step - self.resumed_steps) * self.packs_per_step
+        first = self.find_position(step)
         positions = range(first + rank, first + self.packs_per_step, self.world)
         found = [self._slot(position) for position in positions]
         return found + [replace(self._slot(first), is_spare=True)] * (self.share - len(found))
+
+    def find_position(self, step: int) -> int:
+        """Return the position of a step's first pack in the sequence of all epochs."""
+        epochs = count_begun_epochs(self.packs, self.packs_per_step, self.resumed_steps)
+        return self.first_position + epochs * self.packs + (step - self.resumed_steps) * self.packs_per_step
 
     def _slot(self, position: int) -> Slot:
         epoch, place = divmod(position, self.packs)

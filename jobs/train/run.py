@@ -10,6 +10,7 @@ import zlib
 from collections.abc import Callable, Generator, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
+from typing import Any
 
 import torch
 from safetensors.torch import save
@@ -57,6 +58,7 @@ from nextscale.jobs.train.merged_lora import FACTORS
 from nextscale.jobs.train.modality_losses import by_modality
 from nextscale.jobs.train.optimizer_settings import OPTIMIZERS
 from nextscale.jobs.train.out_of_memory import for_stage
+from nextscale.jobs.train.pack_shuffle import POSITIONS, find_first_position
 from nextscale.jobs.train.publish import (
     METRICS,
     OF_FAMILY,
@@ -66,6 +68,7 @@ from nextscale.jobs.train.publish import (
     is_trained,
     to_rows,
 )
+from nextscale.jobs.train.readings import size_stage
 from nextscale.jobs.train.settings import (
     _ALL_PACKS,
     _LOSSY_FROM,
@@ -129,7 +132,7 @@ def run(
             raise UserError("there are no packs to train on", f"training of {name!r}", fix)
         if spec.settings.stage.compile and not spec.resources.gpus and (problem := cpu_compiler_problem()):
             raise UserError(problem.what, f"stages.{name}.compile", f"{problem.fix}, or set it to false")
-        stage = spec.settings.stage.on(packs, read_manifest(folders[0]).metadata["tokens"])
+        stage = size_stage(spec.settings.stage, read_manifest(folders[0]).metadata | {"packs": packs})
         settings = spec.settings.model_copy(update={"stage": stage})
         left_out = {"stage": HOW_IT_RUNS | IN_PACKS | SCHEDULE, "needed": True, "previews": True}
         task = sharing_task(
@@ -138,6 +141,8 @@ def run(
         # Up to release 0.4.0, trainings read views in another order. Their checkpoints keep that order.
         origins = (task.origin, *task.earlier_origins)
         task = replace(task, origin=digest([task.origin, "spread views"]), earlier_origins=origins)
+        if first := _find_first_position(task, packs):
+            task = replace(task, origin=digest([task.origin, first]), earlier_origins=())
         if packs < (busy := min(stage.workers, stage.packs_per_step)):
             report.log(
                 f"warning: the data fills fewer packs ({packs}) than there are workers ({busy}), so every "
@@ -225,8 +230,9 @@ class _Trainer:
         self._first = first if first and moments <= first.tensors.keys() else None
         reader = PackReader(task.inputs[f"packs/{task.settings.stage_name}"])
         permuted = continues_first_release(task)
+        position = _find_first_position(task, len(reader))
         self._order = PackOrder(
-            len(reader), stage.packs_per_step, world.size, task.seed, permuted, stage.resumed_steps
+            len(reader), stage.packs_per_step, world.size, task.seed, permuted, stage.resumed_steps, position
         )
         dtype, multiple = how_to_compute(world.device)
         if world.device.type == "cpu" and stage.cpu_precision == "bf16":
@@ -455,7 +461,12 @@ class _Trainer:
             if self._world.rank == 0:
                 output, counts = Output(self._task.output), Counts(total=packs, kept=seen, rejected=rejected)
                 others = [output.publish(FACTORS, save(factors))] if factors else []
-                marks = {_ALL_PACKS: True} if self._sizes["trained_parameters"] > _LOSSY_FROM else {}
+                marks: dict[str, Any] = {}
+                if self._sizes["trained_parameters"] > _LOSSY_FROM:
+                    marks[_ALL_PACKS] = True
+                if self._stage.readings:
+                    first, end = self._order.first_position, self._order.find_position(self._stage.steps)
+                    marks[POSITIONS] = {"packs": packs, "first": first, "end": end}
                 finish_training(output, folder, rows, counts, {**self._sizes, **marks}, others)
         self._world.barrier()
 
@@ -471,6 +482,15 @@ def learning_rate_of(stage: Stage, step: int) -> float:
     peak, final, cycle = peak_of(stage, step), stage.final_learning_rate, stage.cycle(step)
     warmup = min(stage.warmup_steps, len(cycle) // 2) if cycle.start else stage.warmup_steps
     return learning_rate(step - cycle.start, len(cycle), peak, warmup, final, stage.decay)
+
+
+def _find_first_position(task: Task[TrainSettings], packs: int) -> int:
+    """Return the number of positions in the order of packs that a stage leaves to its earlier stages."""
+    stage = task.settings.stage
+    earlier = [folders[0] for key, folders in task.inputs.items() if key.startswith("training/")]
+    if not (stage.readings and earlier) or stage.resume_from:
+        return 0
+    return find_first_position(packs, read_manifest(earlier[0]).metadata)
 
 
 def _read_earlier_metrics(start_from: str | None) -> list[Row]:

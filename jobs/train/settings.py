@@ -41,7 +41,45 @@ class Lora(Section):
     """The layers whose projections are adapted. Experts are never adapted."""
 
 
+class Readings(Section):
+    """The length of a stage in readings of its records, and the limit that protects a small family.
+
+    If the previous stage had `readings` and the same number of packs, the stage goes on with the packs that
+    the previous stage has not read. Replay images do not count as records.
+    """
+
+    mean: float = Field(gt=0, le=1e6)
+    """How often the average record is read, weighted by its tokens. The mixture reads some families more."""
+    max: float = Field(gt=0, le=1e6)
+    """How often the records of any one family may be read.
+
+    Packing lowers the weight of a family that would be read more often, and gives the rest to the others. A
+    longer training than `mean` asks for raises the readings of all families in proportion.
+    """
+    min_steps: int = Field(default=1, ge=1)
+    """The least number of steps, however few records there are."""
+    max_steps: int | None = Field(default=None, ge=1)
+    """The greatest number of steps, which also wins over `min_steps`. Null: no limit."""
+    rebalance: bool = True
+    """Whether packing may lower a family's weight for `max`. Otherwise the run only warns.
+
+    It becomes false if `--set`, a variant or the web UI gives a weight above 0 in the stage's `mixture`.
+    """
+
+    @property
+    def max_oversampling(self) -> float | None:
+        """The limit on a family's share of the mixture, divided by its share of the data. None: no limit."""
+        return max(1.0, round(self.max / self.mean, 6)) if self.rebalance else None
+
+    def count_steps(self, steps_per_reading: float) -> int:
+        """Return the number of steps for `mean` readings, before `min_steps` and `max_steps` apply."""
+        return max(1, math.ceil(round(self.mean * steps_per_reading, 6)))
+
+
 _WHOLE_FAMILY = Portion()
+
+_MIN_CHECKPOINTS, _MIN_CHECKPOINT_STEPS = 4, 25
+"""A stage whose length follows its data saves this many checkpoints, if they are this many steps apart."""
 
 
 class Stage(Section):
@@ -100,11 +138,13 @@ class Stage(Section):
     trained. The stage's output is the merged model.
     """
     steps: int = Field(default=0, ge=0)
-    """The number of optimizer steps. Set exactly one of `steps`, `tokens` and `epochs`."""
+    """The number of optimizer steps. Set one of `steps`, `tokens` and `epochs`, or else `readings`."""
     tokens: float | None = Field(default=None, gt=0)
     """The length of the stage as a token budget, such as `3.4e12`."""
     epochs: float | None = Field(default=None, gt=0)
     """The length of the stage as a number of passes over all packs."""
+    readings: Readings | None = Field(default=None, exclude_if=is_none)
+    """A length that follows the data, such as `{mean: 4, max: 12}`. `steps`, `tokens` and `epochs` win."""
     packs_per_step: int = Field(default=2, ge=1)
     """The global batch size, in packs (packed sequences).
 
@@ -201,7 +241,8 @@ class Stage(Section):
     checkpoint_every: int = Field(default=200, ge=1)
     """The number of steps between checkpoints.
 
-    The two newest checkpoints are kept, and also the checkpoint with the lowest validation loss.
+    The two newest checkpoints are kept, and also the checkpoint with the lowest validation loss. If
+    `readings` gives a short training, the interval shrinks to a quarter of the steps, but not below 25.
     """
     keep_every: int | None = Field(default=None, ge=1)
     """The interval, in steps, of additional checkpoints that are kept permanently."""
@@ -224,8 +265,9 @@ class Stage(Section):
                 raise ValueError(f"select.{name} needs a family: {', '.join(FAMILIES)}")
         if unknown := sorted(self.packing.repeats.keys() - self.mixture.keys()):
             raise ValueError(f"packing.repeats names {unknown[0]!r}, which is not in `mixture`")
-        if sum(map(bool, (self.steps, self.tokens, self.epochs))) != 1:
-            raise ValueError("a stage needs one of steps, tokens and epochs")
+        lengths = sum(map(bool, (self.steps, self.tokens, self.epochs)))
+        if lengths > 1 or not (lengths or self.readings):
+            raise ValueError("a stage needs one of steps, tokens and epochs, or else readings")
         if self.min_workers is not None and self.min_workers > self.workers:
             raise ValueError(f"min_workers is above workers: {self.min_workers} and {self.workers}")
         return self
@@ -268,13 +310,24 @@ class Stage(Section):
             and f"{output.rstrip('/').rpartition('/')[0]}/{self.resume_from.partition('@')[0]}"
         )
 
-    def on(self, packs: int, tokens: int) -> Self:
-        """Return the stage with its `tokens` or `epochs` converted to `steps`, given the size of its dataset.
+    @property
+    def has_explicit_length(self) -> bool:
+        """Whether `steps`, `tokens` or `epochs` is set, so that `readings` does not decide the length."""
+        return bool(self.steps or self.tokens or self.epochs)
 
-        `packs` and `tokens` are the total numbers of packs and tokens in the dataset.
+    def on(self, packs: int, tokens: int, mean_repeats: float = 1.0) -> Self:
+        """Return the stage with its length converted to `steps`, given the size of its dataset.
+
+        `packs` and `tokens` are the total numbers of packs and tokens in the dataset. `mean_repeats` is how
+        often the packs hold the average record.
         """
         if self.steps:
             return self
+        if (readings := self.readings) and not self.has_explicit_length:
+            count = max(readings.min_steps, readings.count_steps(packs / self.packs_per_step / mean_repeats))
+            count = min(count, readings.max_steps or count)
+            every = min(self.checkpoint_every, max(_MIN_CHECKPOINT_STEPS, -(-count // _MIN_CHECKPOINTS)))
+            return self.model_copy(update={"steps": count, "checkpoint_every": every})
         epochs = self.epochs or (self.tokens or 0) / tokens
         # Round first, because in floating point 1.12 * 100 / 8 is slightly more than 14.
         steps = round(epochs * packs / self.packs_per_step, 6)
@@ -334,6 +387,31 @@ def with_one_length(recipe: dict[str, Any], overridden: Collection[str]) -> dict
     return recipe | {"stages": stages}
 
 
+def keep_chosen_mixtures(recipe: dict[str, Any], chosen: Collection[str]) -> dict[str, Any]:
+    """Return the recipe with `readings.rebalance` off in each stage whose weights the user has chosen.
+
+    A weight of 0 only removes a family, and so leaves the others protected.
+
+    Args:
+        chosen: the dotted keys that the user has overridden.
+    """
+    if not isinstance(recipe.get("stages"), dict):
+        return recipe
+    stages = dict(recipe["stages"])
+    for name, stage in stages.items():
+        if not all(
+            isinstance(stage, dict) and isinstance(stage.get(k), dict) for k in ("readings", "mixture")
+        ):
+            continue
+        weights = [f"mixture.{one}" for one, weight in stage["mixture"].items() if str(weight) not in _ZEROS]
+        is_chosen = any(f"stages.{name}.{key}" in chosen for key in ("mixture", *weights))
+        if is_chosen and f"stages.{name}.readings.rebalance" not in chosen:
+            stages[name] = stage | {"readings": stage["readings"] | {"rebalance": False}}
+    return recipe | {"stages": stages}
+
+
+_ZEROS = ("0", "0.0")
+
 BEST = -1
 """The placeholder step number that stands for the checkpoint with the lowest held-out loss."""
 
@@ -373,7 +451,7 @@ IN_PACKS = frozenset({"level", "mixture", "select", "drops", "dialogue", "packin
 """The stage settings that affect the training only through its input, the packs."""
 
 SCHEDULE = frozenset(
-    {"steps", "tokens", "epochs"}
+    {"steps", "tokens", "epochs", "readings"}
     | {"learning_rate", "warmup_steps", "final_learning_rate", "decay", "restarts", "changes"}
 )
 """The stage settings that determine the number of steps and the learning rate of each step."""

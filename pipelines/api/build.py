@@ -286,7 +286,7 @@ def _build(
             if label and result.reused:  # No job has started, so none has stored the label.
                 label.store(project, drops, chosen, result.asset)
             if result.asset == first:
-                print_samples(workspace, result)
+                print_samples(workspace, result, results)
             # A run with nothing to build checks only empty outputs, to avoid reading the other catalogues.
             if left or not result.counts.kept:
                 for line in warnings.check(locator.place(result.asset, result.partition)):

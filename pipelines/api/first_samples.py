@@ -11,7 +11,7 @@ from collections.abc import Collection, Sequence
 from nextscale.assets.graph import select
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.planner.plan import StageResult
-from nextscale.infra.outputs.manifest import Output
+from nextscale.infra.outputs.manifest import Output, read_manifest
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.pipelines.api.suggested_commands import command, shorten_path
 from nextscale.pipelines.workspace.fit_choice import count_images
@@ -68,12 +68,19 @@ def print_forecast(workspace: Workspace, chosen: list[JobAsset], left: Collectio
     print(f"estimate: {times}, if the machine is otherwise idle", file=sys.stderr, flush=True)
 
 
-def print_samples(workspace: Workspace, result: StageResult) -> None:
-    """Print to stderr where the finished samples are, and the commands to view them and to train longer."""
+def print_samples(workspace: Workspace, result: StageResult, earlier: Sequence[StageResult] = ()) -> None:
+    """Print to stderr where the finished samples are, and the commands to view them and to train longer.
+
+    Args:
+        earlier: the run's results so far, whose training knows its steps if they followed the data.
+    """
     stage, home = result.asset.split("/")[1], workspace.home
     grid = shorten_path(sample_grid_of(result.folder) or result.folder)
     lines = [f"first samples: {grid}", f"web UI: {command(home, 'up')}"]
-    if steps := workspace.recipe.training(stage).steps:
+    trainings = (read_manifest(one.folder) for one in earlier if one.asset == f"training/{stage}")
+    if steps := workspace.recipe.training(stage).steps or next(
+        (one.metadata["steps"] for one in trainings), 0
+    ):
         longer = command(home, "continue", "--stage", stage, "--steps", str(3 * steps))
         lines.append(f"to train longer afterwards: {longer}")
     print("\n".join(lines), file=sys.stderr, flush=True)
@@ -89,10 +96,12 @@ def _describe_data(recipe: Recipe) -> str | None:
     if not (images := count_images(recipe)):
         return None
     subject = recipe.curation.t2i.main_subject
-    if subject and subject.max_images and images > subject.max_images:
+    if recipe.stages and subject and subject.max_images and images > subject.max_images:
+        name, stage = list(recipe.stages.items())[-1]
+        length = "steps" if stage.has_explicit_length else "readings.max_steps"
         return (
             f"data: about {images:,.0f} images, of which each drop keeps the {subject.max_images:,} most "
-            "typical. To keep more, set curation.t2i.main_subject.max_images and stages.pretrain.steps"
+            f"typical. To keep more, set curation.t2i.main_subject.max_images and stages.{name}.{length}"
         )
     lesson = next(text for limit, text in _LESSONS.items() if images < limit)
     return f"data: about {images:,.0f} images; {lesson}"

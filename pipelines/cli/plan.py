@@ -101,6 +101,7 @@ def plan(
     To plan for data that you do not have yet, use the recipe's `expected` section. If a shipped recipe is
     given no image folder, 100,000 images are assumed.
 
+    For a stage with `readings`, the plan says how many steps it will take, and how often it reads each family.
     With `--card` or `--gpus`, a recipe with a fit gets the resolution, model, steps and workers that a run on
     that hardware would choose.
 
@@ -141,12 +142,15 @@ def plan(
         rows, took = [estimate(work, cluster, rates) for work in works], _read_actual_seconds(workspace)
         by_run = _estimate_runs(workspace, rows, cluster, rates, memory.hardware if memory else None)
         warnings = [*unchecked, *_warnings(workspace), *(memory.warnings if memory else ()), *guesses]
+    readings = {work.step.key: work.readings for work in works if work.readings}
+    warnings += [line for one in readings.values() for line in one.warnings]
     if as_json:
         assets = [asdict(row) | {"took_seconds": took.get(row.asset)} for row in rows]
         where = asdict(cluster) | {"tflops_assumed": tflops is None}
         total = _total(rows)
         whole = total | {"storage_monthly": total["bytes"] / 1e12 * storage_price}
         found = {"cluster": where, "assets": assets, "total": whole, "warnings": warnings}
+        found["readings"] = {key: {"steps": one.steps, "times": one.times} for key, one in readings.items()}
         print(json.dumps(found | {"memory": memory and memory.as_json(), "runs": by_run}))
         return
     total = _print_tables(workspace.recipe.name, cluster, rows, took, by_run, tflops is None)
@@ -158,6 +162,8 @@ def plan(
     _print_basis(rows, cluster, rates, tflops is None)
     for line in (*workspace.fit_note.splitlines(), *workspace.notes):
         print(line)
+    for key, report in readings.items():
+        print("\n".join(f"{key}: {line}" for line in report.lines))
     _print_comparison(rows, works, took, cluster)
     if memory:
         memory.print()

@@ -145,6 +145,7 @@ class Draft:
             "assumed_format": self.layers.file.assumed_format,
             "written": self.written | {"anchored": targets},
             "overridden": [one.key for one in _join(layers)],
+            "chosen": [one.key for one in _join(self._list_user_layers())],
             "given": [one.key for one in self.given],
             "is_quiet": not warns,
         }

@@ -67,7 +67,7 @@ from nextscale.jobs.reinforce.settings import Reinforcement
 from nextscale.jobs.tokenize.diffusion.settings import Diffusion
 from nextscale.jobs.tokenize.extract.settings import FrameLevel, Tokens
 from nextscale.jobs.tokenize.tokenizer.settings import Tokenizer, TokenizerEvaluation
-from nextscale.jobs.train.settings import BEST, Stage, with_one_length
+from nextscale.jobs.train.settings import BEST, Stage, keep_chosen_mixtures, with_one_length
 
 Device = Literal["auto", "cpu", "cuda"]
 
@@ -427,6 +427,7 @@ class Recipe(Section):
         context = info.context or {}
         written, overridden = context.get("written", {}), context.get("overridden", ())
         values = inherit(with_one_length(values, overridden), written, context.get("home"), overridden)
+        values = keep_chosen_mixtures(values, context.get("chosen", overridden))
         values, notices = upgrade(values, context)
         notices += check_added_stages(values, written, overridden)
         recipe = handler(

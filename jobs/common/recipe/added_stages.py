@@ -21,7 +21,7 @@ from nextscale.jobs.train.settings import Stage
 
 DEFAULT_HELD_OUT: float = Packing.model_fields["held_out"].default
 
-_LENGTHS = ("steps", "tokens", "epochs")
+_LENGTHS = ("steps", "tokens", "epochs", "readings")
 _REQUIRED = ("level", "learning_rate", "packing.max_tokens")
 
 Values = dict[str, Any]

@@ -27,7 +27,8 @@ from nextscale.jobs.common.vlm.settings import Asked, OpenAiEndpoint
 from nextscale.jobs.curate.behaviour import load_behaviour
 from nextscale.jobs.evaluate.settings import CAPTIONS, ENCODER, FID, LEAST_IMAGES, TEXT_ENCODER
 from nextscale.jobs.ingest.sources.discover import raw_asset
-from nextscale.jobs.pack.mixture import wanted_tokens
+from nextscale.jobs.pack.mixture import choose_tokens, describe_usage, wanted_tokens
+from nextscale.jobs.pack.settings import USAGE, Rebalancing
 from nextscale.jobs.plan.estimate.network_sizes import shapes_of, tokenizer_shapes
 from nextscale.jobs.plan.estimate.networks import (
     Pass,
@@ -50,6 +51,7 @@ from nextscale.jobs.tokenize.extract.settings import StageUse
 from nextscale.jobs.tokenize.extract.used_documents import share_for
 from nextscale.jobs.tokenize.extract.views import canvas
 from nextscale.jobs.tokenize.tokenizer.fit import sample_size
+from nextscale.jobs.train.readings import ReadingReport, report_readings, size_stage
 from nextscale.jobs.train.settings import Stage
 from nextscale.model.scales import ScaleSchedule, nearest
 from nextscale.model.transformer.config import TransformerConfig
@@ -140,6 +142,8 @@ class Work:
     """The CPU core-seconds needed in addition to the job's measured rate and its network passes."""
     in_order: bool = False
     """Whether the partitions' jobs must run one after another."""
+    readings: ReadingReport | None = None
+    """How often a training with `readings` reads each family."""
 
 
 def work_of(
@@ -381,7 +385,8 @@ class _Flow:
         stage = self._recipe.stages[step.settings.stage_name]
         families = {(str(one.family), one.level) for one in stage.portions.values()}
         found = merged([one for family, _ in families for one in self._documents[family]])
-        tokens = self._epoch_tokens(stage)
+        packs = self._describe_packs(step.settings.stage_name) if stage.readings else None
+        tokens = packs["tokens"] if packs else self._epoch_tokens(stage)
         is_cut = stage.drops or any(one.has_conditions for one in stage.portions.values())
         note = "upper bound: counted without `select` and `drops`" if is_cut else ""
         return Work(
@@ -390,11 +395,15 @@ class _Flow:
 
     def train(self, step: Step) -> Work:
         stage: Stage = step.settings.stage
-        room, total = stage.packing.max_tokens * stage.packing.fill, sum(stage.mixture.values())
+        room, weights, readings = stage.packing.max_tokens * stage.packing.fill, stage.mixture, None
+        if stage.readings and (metadata := self._describe_packs(step.settings.stage_name)):
+            readings = report_readings(step.settings.stage_name, stage, metadata)
+            stage, weights = size_stage(stage, metadata), metadata[USAGE]["shares"]
+        total = sum(weights.get(name, 0) for name in stage.portions)
         asked = stage.tokens or (stage.epochs or 0) * self._epoch_tokens(stage)
         passes, documents, tokens = [], 0.0, 0.0
         for name, portion in stage.portions.items():
-            family, level, share = str(portion.family), str(portion.level), stage.mixture[name] / total
+            family, level, share = str(portion.family), str(portion.level), weights.get(name, 0) / total
             length = self._length(family, level)
             copies = max(1, int(room // length))
             packs = share * (stage.steps * stage.packs_per_step or asked / (copies * length))
@@ -405,7 +414,27 @@ class _Flow:
             previews = _PREVIEWS * math.ceil(stage.steps / stage.checkpoint_every)
             small = self._decode_small(stage.level)
             passes += [(previews, small)] if small else self._count_previews([stage.level], previews)
-        return replace(_training(step, documents, passes, stage.workers, stage.threads), tokens=tokens)
+        work = _training(step, documents, passes, stage.workers, stage.threads)
+        return replace(work, tokens=tokens, readings=readings)
+
+    def _describe_packs(self, name: str) -> dict[str, Any] | None:
+        """Estimate the metadata of the packs of a stage with `readings`, or return None if it has no data."""
+        stage, own = self._recipe.packed_stages[name], self._recipe.stages[name]
+        assert stage.readings is not None
+        available = {one: tokens for one, tokens in self._count_available(own).items() if tokens}
+        if not available:
+            return None
+        mixture = {one: own.mixture[one] for one in available}
+        rebalancing = Rebalancing(max_oversampling=stage.readings.max_oversampling)
+        wanted = choose_tokens(available, mixture, stage.packing, rebalancing)
+        tokens = sum(wanted.values()) * (1 - stage.packing.held_out)
+        # Replay images fill their share of every pack.
+        tokens *= sum(stage.mixture.values()) / sum(own.mixture.values())
+        return {
+            "packs": tokens / (stage.packing.max_tokens * stage.packing.fill),
+            "tokens": tokens,
+            USAGE: describe_usage(available, wanted, mixture, rebalancing).model_dump(),
+        }
 
     def reinforce(self, step: Step) -> Work:
         rl = step.settings.reinforcement
@@ -612,16 +641,19 @@ class _Flow:
         The mixture's proportions are kept, so the dataset that runs out first limits how much of the others
         is used.
         """
-        available = {
+        available = self._count_available(stage)
+        mixture = {name: stage.mixture[name] for name in available}
+        wanted = wanted_tokens(available, mixture, stage.packing.repeats)
+        return sum(wanted.values()) * (1 - stage.packing.held_out)
+
+    def _count_available(self, stage: Stage) -> dict[str, int]:
+        """Estimate the number of tokens in each portion of a stage's mixture, without repeats."""
+        return {
             name: round(
                 merged(self._documents[str(one.family)]).count * self._length(str(one.family), str(one.level))
             )
             for name, one in stage.portions.items()
         }
-        mixture = {name: stage.mixture[name] for name in available}
-        return sum(wanted_tokens(available, mixture, stage.packing.repeats).values()) * (
-            1 - stage.packing.held_out
-        )
 
     def _token_bytes(self, tokens: float) -> float:
         """Return the bytes needed to store this many tokens, with their views and self-correction inputs."""

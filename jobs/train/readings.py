@@ -1,0 +1,89 @@
+"""Work out how often a stage with `readings` reads each family's records, and describe the result.
+
+A run calls these functions with the metadata of its packs, and `nextscale plan` with an estimate of that
+metadata. This module does not import torch.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
+from typing import Any
+
+from nextscale.jobs.pack.settings import USAGE, Usage
+from nextscale.jobs.train.settings import Readings, Stage
+
+_ROUNDING = 1.1
+"""The factor by which a family may exceed its limit without a warning, since steps and packs are whole."""
+
+
+@dataclass(frozen=True)
+class ReadingReport:
+    """The length of a stage, and how often the stage reads each part of its mixture."""
+
+    steps: int
+    times: dict[str, float]
+    """The mean number of readings of one record, by the name in the mixture."""
+    lines: list[str]
+    """The description for the user."""
+    warnings: list[str]
+
+
+def size_stage(stage: Stage, packs: Mapping[str, Any]) -> Stage:
+    """Return a stage with its length in `steps`, given the metadata in the manifest of its packs."""
+    mean_repeats = Usage.model_validate(packs[USAGE]).mean_repeats if USAGE in packs else 1.0
+    return stage.on(packs["packs"], packs["tokens"], mean_repeats)
+
+
+def report_readings(name: str, stage: Stage, packs: Mapping[str, Any]) -> ReadingReport | None:
+    """Count how often the stage `name` reads each family, or return None if the stage has no `readings`.
+
+    Args:
+        packs: the metadata in the manifest of the stage's packs.
+    """
+    if (readings := stage.readings) is None or USAGE not in packs:
+        return None
+    usage, steps = Usage.model_validate(packs[USAGE]), size_stage(stage, packs).steps
+    epochs = (steps - stage.resumed_steps) * stage.packs_per_step / packs["packs"]
+    times = {family: epochs * repeats for family, repeats in usage.repeats.items()}
+    wanted = readings.count_steps(packs["packs"] / stage.packs_per_step / usage.mean_repeats)
+    key = f"stages.{name}.readings"
+    listed = ", ".join(f"{family} {_format(one)}" for family, one in times.items())
+    bound = "" if stage.has_explicit_length else _describe_bound(key, steps, wanted)
+    lines = [f"readings of each record in {steps - stage.resumed_steps:,} steps: {listed}{bound}"]
+    if usage.limited:
+        shares = ", ".join(f"{family} gets only {usage.shares[family]:.1%}" for family in usage.limited)
+        lines.append(f"{shares} of the tokens, so that so few records are not read too often ({key}.max)")
+    # On very little data, the recipe's own `min_steps` asks for more readings, which is no surprise.
+    limit = readings.max * max(1.0, readings.min_steps / wanted) * _ROUNDING
+    overfitted = {family: one for family, one in times.items() if one > limit}
+    return ReadingReport(steps, times, lines, list(_warn(name, stage, readings, overfitted)))
+
+
+def _describe_bound(key: str, steps: int, wanted: int) -> str:
+    if steps == wanted:
+        return ""
+    return (
+        f". The data asks for {wanted:,}, but {key}.{'max' if steps < wanted else 'min'}_steps is {steps:,}"
+    )
+
+
+def _warn(name: str, stage: Stage, readings: Readings, overfitted: Mapping[str, float]) -> Iterator[str]:
+    """Yield a warning for each family that is read too often, with a remedy for each cause."""
+    for family, times in overfitted.items():
+        remedies = []
+        if stage.has_explicit_length:
+            remedies.append("train for fewer steps")
+        elif readings.mean > readings.max:
+            remedies.append(f"lower stages.{name}.readings.mean")
+        if len(stage.portions) > 1:
+            remedies.append(f"lower stages.{name}.mixture.{family}")
+        yield (
+            f"{name} reads each {family} record {_format(times)} times, which may overfit that data "
+            f"(stages.{name}.readings.max is {readings.max:g}). To avoid it, "
+            f"{' or '.join(remedies or ['add data'])}"
+        )
+
+
+def _format(times: float) -> str:
+    return f"{times:,.0f}" if times >= 10 else f"{times:.2g}"
