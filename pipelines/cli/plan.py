@@ -101,7 +101,8 @@ def plan(
     To plan for data that you do not have yet, use the recipe's `expected` section. If a shipped recipe is
     given no image folder, 100,000 images are assumed.
 
-    For a stage with `readings`, the plan says how many steps it will take, and how often it reads each family.
+    For a stage with `readings`, the plan gives the number of steps, and how often each family is read.
+
     With `--card` or `--gpus`, a recipe with a fit gets the resolution, model, steps and workers that a run on
     that hardware would choose.
 
@@ -160,10 +161,9 @@ def plan(
         print("This is for one drop at a time. On a cluster, `nextscale run` takes up to 64: add --runs 64.")
     _print_serial_work(rows, runs)
     _print_basis(rows, cluster, rates, tflops is None)
-    for line in (*workspace.fit_note.splitlines(), *workspace.notes):
+    lengths = (f"{key}: {line}" for key, one in readings.items() for line in one.lines)
+    for line in (*workspace.fit_note.splitlines(), *workspace.notes, *lengths):
         print(line)
-    for key, report in readings.items():
-        print("\n".join(f"{key}: {line}" for line in report.lines))
     _print_comparison(rows, works, took, cluster)
     if memory:
         memory.print()
@@ -207,7 +207,7 @@ def _draft_workspace(
         has_gpu is not None
         and not fit
         and workspace.fit
-        and (started := start_draft(home, recipe, settings)).fit_key in started.known.fits
+        and workspace.fit in start_draft(home, recipe, settings).known.fits.values()
     ):
         warnings.append(
             "this home has a fit already, which a run keeps on any hardware. "

@@ -30,7 +30,7 @@ _DESCRIPTIONS = {
     "photos": "Train a new model on photographs. It downloads a published autoencoder and DINOv2.",
     "folder": "Train a new model and its tokenizer on drawings or icons.",
     "finetune": "Fine-tune the shipped model of coloured shapes. It suits drawings, but no photos.",
-    "unified": "Train one new model on all of these kinds of data.",
+    "unified": "Train one model on all of these kinds of data.",
 }
 _PHOTO_MODEL = "flowers-v2"
 _FINETUNE_PHOTOS = (

@@ -54,7 +54,7 @@ stages:
   pretrain:
     level: photo
     mixture: {t2i: 0.87, understanding: 0.13}
-    steps: 3000           # on a cluster of CPUs; elsewhere the fit sets the steps
+    readings: {mean: 16, max: 48, min_steps: 1400, max_steps: 100000}   # fewer steps give no clear images
     packs_per_step: 1
     workers: 1
     optimizer: muon
@@ -89,24 +89,30 @@ fit:
     remote_gpus:        # `auto` would not start a cluster's GPU nodes, or would evaluate on its head node's CPU
       when: {remote_gpus: true}
       values: {device: cuda}
-    transformer:
-      when: {device: cuda}
+    medium_model:       # a GPU can train a larger model, if there are photos for it
+      when: {device: cuda, min_records: 10000}
       assumes: [model.pretrained]   # the rule is left out if you change this key
       values:
         model.sizes: {hidden: 512, layers: 8, heads: 8, kv_heads: 8, intermediate: 1408}
-        stages.pretrain.steps: 20000
         stages.pretrain.learning_rate: 4e-3
         stages.pretrain.warmup_steps: 200
         stages.pretrain.checkpoint_every: 1000
         stages.pretrain.packing.max_tokens: 32768
+    large_model:
+      when: {device: cuda, min_records: 500000}
+      assumes: [model.pretrained]
+      values:
+        model.sizes: {hidden: 1024, layers: 16, heads: 16, kv_heads: 16, intermediate: 2816}
+        stages.pretrain.learning_rate: 2e-3
+        stages.pretrain.packs_per_step: 4
     all_gpus:           # one worker for each GPU, among which the fit splits the batch
       when: {device: cuda}
       values: {stages.pretrain.workers: $gpus}
-    cpu:                # two cores take about half an hour for these photos and steps
+    cpu:                # two cores take about half an hour for 400 photos
       when: {device: cpu, cluster: false}
       values:
         curation.t2i.main_subject.max_images: 400   # the most typical ones
-        stages.pretrain.steps: 1400
+        stages.pretrain.readings.max_steps: 4000
     workers:
       when: {device: cpu}
       assumes: [stages.pretrain.workers]

@@ -31,6 +31,7 @@ from nextscale.pipelines.workspace.anchoring import find_anchors
 from nextscale.pipelines.workspace.home import Workspace, _find_stored, resume
 from nextscale.pipelines.workspace.layer_matching import freeze_recipe, match_recipe
 from nextscale.pipelines.workspace.plugin_trust import trust_named_plugins
+from nextscale.pipelines.workspace.recipe_choice import follow_settings, open_choice
 from nextscale.pipelines.workspace.recipe_draft import Draft
 from nextscale.pipelines.workspace.recipe_values import require_key
 
@@ -38,6 +39,8 @@ SHIPPED = Path(__file__).parents[1] / "recipes"
 
 _EDITED = "a change of the stored recipe"
 """The origin of a value that the stored recipe has although its layers do not give it."""
+
+_UNFITTED = "this home began without a fit"
 
 
 def shipped_recipes() -> Iterator[str]:
@@ -59,9 +62,14 @@ def draft(home: str | None, recipe: str | None, overrides: list[str] | None = No
         UserError: the recipe cannot be read or is invalid.
     """
     started = start_draft(home, recipe, overrides or ())
+    if started.is_named and (choice := started.layers.choice):
+        choice = choice.model_copy(update={"size": "off", "continues": False, "reason": _UNFITTED})
+        started = started.with_layers(choice=choice)
+        started = started.with_known(choices={choice.key: choice} | started.known.choices)
+    started = follow_settings(started)
     if started.is_named and started.fit_section.has_choices:
         # A later run with the fit would otherwise train again.
-        unfitted = {started.fit_key: Fit(pixels=None, reason="this home began without a fit")}
+        unfitted = {started.fit_key: Fit(pixels=None, reason=_UNFITTED)}
         started = started.with_known(fits=unfitted | started.known.fits)
     return finish_draft(started)
 
@@ -159,9 +167,15 @@ def _start_from_file(home: str, recipe: str, stored: Workspace | None, known: Ho
     if stored:
         file = file.model_copy(update={"assumed_format": min(stored.recipe.format, DEFAULT_FORMAT)})
     started = Draft(home, Layers(file=file), stored=stored, known=known, is_named=True)
-    if not shipped:
-        return replace(started, is_own_file=True)
-    return started.with_known(shipped={shipped: file} | known.shipped)
+    if shipped:
+        started = started.with_known(shipped={shipped: file} | known.shipped)
+    return open_choice(replace(started, is_own_file=not shipped), _read_shipped)
+
+
+def _read_shipped(name: str) -> RecipeFile | None:
+    """Return the installed file of a shipped recipe, or None if there is no recipe of that name."""
+    path = str(SHIPPED / f"{name}.yaml")
+    return RecipeFile(path=path, text=yaml_model._read(path)) if name in shipped_recipes() else None
 
 
 def _restore(stored: Workspace, known: HomeLayers) -> Draft:

@@ -22,6 +22,7 @@ from nextscale.pipelines.workspace.fit_choice import add_rules_for_videos, choos
 from nextscale.pipelines.workspace.fit_finetune import adapt_to_sources_and_model
 from nextscale.pipelines.workspace.fit_mixture import describe_mixture
 from nextscale.pipelines.workspace.home import Workspace, resume
+from nextscale.pipelines.workspace.recipe_choice import choose_recipe, describe_choice
 from nextscale.pipelines.workspace.recipe_draft import Draft
 from nextscale.pipelines.workspace.setting_notes import describe_settings
 
@@ -75,6 +76,7 @@ def apply_fit(
     gpus: int | None = None,
 ) -> Draft:
     """Add the layers of the fit and the base model to a draft. `draft_with_fit` describes the arguments."""
+    draft = choose_recipe(draft, asked, has_gpu, gpus)
     section = draft.fit_section
     if asked and not (section.pixels or (section.rules and asked in ("auto", "off"))):
         what = "only a recipe with `fit.pixels` can be fitted to an image size"
@@ -85,7 +87,8 @@ def apply_fit(
     is_kept = True
     if asked or draft.is_named or draft.fit_key != _find_stored_key(draft):
         fit = find_kept_fit(draft, asked)
-        draft = draft.with_fit(fit) if fit else choose_fit(draft, asked or "auto", downloads, has_gpu, gpus)
+        size = asked or _find_chosen_size(draft)
+        draft = draft.with_fit(fit) if fit else choose_fit(draft, size, downloads, has_gpu, gpus)
         is_kept = fit is not None
         _require_stages(draft)
         if any(rule.mixture for rule in section.rules.values()):
@@ -113,9 +116,8 @@ def describe_fit(draft: Draft, recipe: Recipe) -> str:
     is_kept = fit.pixels is None or any(fit.pixels <= side < 1.2 * fit.pixels for side in sides)
     size = f"{fit.pixels} pixels" if fit.pixels else "off"
     size += "" if is_kept else ", but you have changed the level"
-    note = (
-        f"fit: {size}; {fit.reason}. To change it: --fit {', '.join(map(str, section.pixels))}, auto or off"
-    )
+    options = f"--fit {', '.join(map(str, section.pixels))}, auto or off"
+    note = "\n".join([*describe_choice(draft), f"fit: {size}; {fit.reason}. To change it: {options}"])
     note += _describe_growth(draft, fit) + _describe_base(draft, fit)
     fitted = {key for values in fit.parts.values() for key in values}
     if keys := [key for key in recipe.list_bf16_keys() if key in fitted and cpu_has_bf16()]:
@@ -157,6 +159,12 @@ def _describe_growth(draft: Draft, fit: Fit) -> str:
         f"\nfit: to give every worker the same work, batches are larger than on one GPU: {', '.join(grown)}. "
         "The steps and learning rates are the same, so a training sees more data"
     )
+
+
+def _find_chosen_size(draft: Draft) -> str:
+    """Return the `--fit` that chose between two recipes, if the draft's recipe accepts it, or else `auto`."""
+    size = draft.layers.choice.size if draft.layers.choice else None
+    return size if size and size in ("off", *map(str, draft.fit_section.pixels)) else "auto"
 
 
 def _find_stored_key(draft: Draft) -> str:

@@ -9,7 +9,7 @@ from typing import Any
 
 from nextscale.assets.home.history.fit import Fit
 from nextscale.infra.errors import UserError
-from nextscale.infra.families import BASE_FAMILY, TEXT_ONLY
+from nextscale.infra.families import BASE_FAMILY, TEXT_ONLY, Family
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.batch_split import split_batch
 from nextscale.jobs.common.recipe.fit_section import GPUS, THREADS, FitConditions, FitRule, FitSection
@@ -46,15 +46,17 @@ def choose_fit(
         raise UserError(f"no such value: {asked!r}", "--fit", f"Use one of {', '.join(known)}")
     if asked == "off":
         return draft.with_fit(Fit(pixels=None, reason="you asked for the recipe as it is written"))
-    recipe = _resolve_provisionally(draft)
+    recipe = resolve_provisionally(draft)
     machines = find_machines(recipe, has_gpu, gpus)
     pixels, reason = _size(recipe, section, machines) if asked == "auto" else (int(asked), _ASKED)
-    count, parts = cache(lambda: count_images(recipe)), {}
+    count, records, parts = cache(lambda: count_images(recipe)), cache(lambda: count_records(recipe)), {}
     for name, rule in section.rules.items():
         when = rule.when
         if not _suits_machines(when, pixels, machines):
             continue
-        if when.min_images and count() < when.min_images:
+        if (when.min_images and count() < when.min_images) or (
+            when.min_records and records() < when.min_records
+        ):
             continue
         if when.has_images and recipe.sources.given().keys() <= set(TEXT_ONLY):
             continue
@@ -97,7 +99,7 @@ def add_rules_for_videos(draft: Draft) -> Draft:
     return draft.with_fit(_fill_in_gpus(draft, fit.model_copy(update={"parts": fit.parts | parts})))
 
 
-def _resolve_provisionally(draft: Draft) -> Recipe:
+def resolve_provisionally(draft: Draft) -> Recipe:
     """Resolve a recipe before its fit is known, to find its images and its device.
 
     A setting may be valid only together with the fit's values, so each size is tried if it fails without.
@@ -212,10 +214,20 @@ def _sides(recipe: Recipe) -> Sequence[int]:
 
 def count_images(recipe: Recipe) -> float:
     """Estimate the number of images in a recipe's `t2i` source. Return 0 if it is unknown."""
+    return _count_source(recipe, BASE_FAMILY) if recipe.sources.t2i else 0
+
+
+def count_records(recipe: Recipe) -> float:
+    """Estimate the number of records in a recipe's sources with images or videos, as far as it is known."""
+    own = [name for name in recipe.sources.given() if getattr(recipe.sources, name) != BASE_FAMILY]
+    return sum(_count_source(recipe, family) for family in own if family not in TEXT_ONLY)
+
+
+def _count_source(recipe: Recipe, family: Family) -> float:
     from nextscale.jobs.plan.estimate.sources import survey
 
     try:
-        return survey(recipe, BASE_FAMILY).count if recipe.sources.t2i else 0
+        return survey(recipe, family).count
     except UserError:
         return 0
 

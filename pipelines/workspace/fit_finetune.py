@@ -74,7 +74,12 @@ def _find_recommendations(draft: Draft, recipe: Recipe) -> Recommendations | Non
     for kept in (draft.layers.recommendations, earlier):
         if kept and (kept.model, kept.has_lora) == (model, has_lora):
             return kept
-    return Recommendations(model=model, has_lora=has_lora, values=read_finetune_settings(model, has_lora))
+    values, key = read_finetune_settings(model, has_lora), f"stages.{_STAGE}"
+    if get_value(draft.written, f"{key}.readings"):  # The model's steps suit a few images, but not thousands.
+        values = {
+            f"{key}.readings.min_steps" if one == f"{key}.steps" else one: values[one] for one in values
+        }
+    return Recommendations(model=model, has_lora=has_lora, values=values)
 
 
 def _keep_replay(draft: Draft, recipe: Recipe) -> dict[str, Any]:

@@ -63,6 +63,8 @@ def describe_mixture(recipe: Recipe, had_reinforcement: bool) -> list[str]:
     name, stage = list(recipe.stages.items())[-1]
     total = sum(stage.mixture.values())
     shares = ", ".join(f"{stage.mixture[one] / total:.0%} {one}" for one in stage.portions)
+    if stage.readings and stage.readings.rebalance and len(stage.portions) > 1:
+        shares += "; a family with little data gets less"
     lines = [f"mixture: {shares}. To change a weight: --set stages.{name}.mixture.FAMILY=NUMBER"]
     if had_reinforcement and recipe.sources.t2i is None and recipe.reinforcement is None:
         lines.append("fit: no GRPO, since its prompts are the captions of sources.t2i, which is not set")

@@ -16,6 +16,7 @@ from nextscale.jobs.common.recipe.merge import is_within, make_settings
 from nextscale.pipelines.workspace.anchoring import find_anchors
 from nextscale.pipelines.workspace.fit_finetune import adapt_to_sources_and_model, has_placeholder
 from nextscale.pipelines.workspace.recipe_changes import list_changes
+from nextscale.pipelines.workspace.recipe_choice import follow_settings
 from nextscale.pipelines.workspace.recipe_draft import Draft
 
 _CAUSES = re.compile(r"sources\..*|model\.pretrained|stages\.[^.]+\.(lora|tokens|epochs)")
@@ -46,7 +47,7 @@ def _add_settings(draft: Draft, recipe: Recipe, origin: str, causes_first: bool)
     sets only the keys from which other values are derived. This needs the fewest settings.
     """
     for number in range(0 if causes_first else 2, _MAX_ROUNDS):
-        draft = adapt_to_sources_and_model(draft)
+        draft = adapt_to_sources_and_model(follow_settings(draft))
         if not (changes := list_changes(draft.resolve(), recipe)):
             return draft
         if number == 0:
@@ -64,6 +65,7 @@ def _add_settings(draft: Draft, recipe: Recipe, origin: str, causes_first: bool)
 def _select_causes(draft: Draft, recipe: Recipe, changes: dict[str, Any]) -> dict[str, Any]:
     section = draft.fit_section
     assumed = {*section.assumes, *(key for rule in section.rules.values() for key in rule.assumes)}
+    assumed |= set(draft.layers.choice.section.assumes if draft.layers.choice else ())
     causes = {key: value for key, value in changes.items() if key in assumed or _CAUSES.fullmatch(key)}
     if "sources.t2i" in causes and section.sources and has_placeholder(recipe):
         causes["sources.t2i"] = None

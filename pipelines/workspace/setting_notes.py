@@ -77,6 +77,11 @@ def _describe_hidden(key: str, recipe: Recipe) -> Iterator[str]:
     """Yield the reasons why other values of the recipe keep a key from having its usual effect."""
     section, _, name = key.partition(".")
     yield from _describe_hidden_weights(key, recipe)
+    stage, _, inner = name.partition(".")
+    is_length = section == "stages" and inner in ("readings.mean", "readings.min_steps", "readings.max_steps")
+    if is_length and recipe.stages[stage].has_explicit_length:
+        length = next(one for one in _LENGTHS if getattr(recipe.stages[stage], one))
+        yield f"{key} does not decide the length, because stages.{stage}.{length} is set"
     if key == "seed" and recipe.seeds:
         yield "seed has no effect on the transformer's training, because seeds is set"
     for other, device in (("tokens", recipe.tokens.device), ("inference", recipe.inference.device)):

@@ -8,18 +8,23 @@ from __future__ import annotations
 
 import json
 from collections.abc import Sequence
+from operator import not_
 from typing import Self
 
-from pydantic import BaseModel, JsonValue, field_validator
+from pydantic import BaseModel, Field, JsonValue, field_validator
 
 from nextscale.assets.home.history.fit import Fit
+from nextscale.infra.config.section import is_none
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.formats import require_json_format
+from nextscale.jobs.common.recipe.fit_section import RecipeChoice
 from nextscale.jobs.common.recipe.merge import Setting, drop_replaced
 
 FILE = "recipes/layers.json"
 FORMAT = 1
+CHOICE_FORMAT = 2
+"""The format of a file that has a `Choice`."""
 _MAX_BYTES = 64_000_000
 
 
@@ -42,10 +47,25 @@ class Recommendations(BaseModel, frozen=True, extra="forbid"):
     values: dict[str, JsonValue]
 
 
+class Choice(BaseModel, frozen=True, extra="forbid"):
+    """The decision of a file with `fit.choose` between its two recipes, before the user's settings count."""
+
+    key: str
+    """A hash of the file's `fit` section."""
+    section: RecipeChoice
+    size: str | None = None
+    """The value of `--fit`, unless it was `auto` or left out."""
+    continues: bool | None = None
+    """Whether the data asks for the base model, or None if the settings have so far ruled that model out."""
+    reason: str = ""
+
+
 class Layers(BaseModel, frozen=True, extra="forbid"):
     """The layers of one recipe above the format's defaults, from the lowest to the highest."""
 
     file: RecipeFile
+    choice: Choice | None = Field(default=None, exclude_if=is_none)
+    """The choice that has led to `file`, if the user has named a file with `fit.choose`."""
     recommendations: Recommendations | None = None
     fit: Fit | None = None
     """The part of the fit that was chosen once, for the machine and the images."""
@@ -81,6 +101,8 @@ class HomeLayers(BaseModel, frozen=True, extra="forbid"):
     """The file of each shipped recipe that the home has run, as it was at first. An upgrade changes none."""
     fits: dict[str, Fit] = {}
     """The fit that was chosen for each `fit` section, by a hash of that section."""
+    choices: dict[str, Choice] = Field(default={}, exclude_if=not_)
+    """The decision of each file with `fit.choose`, by the decision's key."""
 
     def find_layers(self, recipe: str) -> Layers | None:
         """Return the layers that belong to the home's stored recipe, given that recipe's id."""
@@ -100,9 +122,14 @@ def read_layers(home: str) -> HomeLayers | None:
     try:
         if len(data) > _MAX_BYTES:
             raise ValueError(f"more than {_MAX_BYTES:,} bytes")
-        stored = HomeLayers.model_validate(json.loads(require_json_format(data, FORMAT, "the file", uri)))
+        stored = HomeLayers.model_validate(
+            json.loads(require_json_format(data, CHOICE_FORMAT, "the file", uri))
+        )
         if stored.current is None:
             raise ValueError("no layers")
+        chosen = (one.choice.section for one in (stored.current, stored.previous) if one and one.choice)
+        if any({one.base, one.scratch} - stored.shipped.keys() for one in chosen):
+            raise ValueError("a chosen recipe is missing")
     except (ValueError, RecursionError) as error:
         fix = "Restore it, or move it away. `nextscale run` without --recipe then keeps the current recipe"
         raise UserError("the file of the recipe's layers is damaged", uri, fix) from error

@@ -21,7 +21,7 @@ from pydantic import Field, ModelWrapValidatorHandler, PrivateAttr, ValidationIn
 
 from nextscale.infra.config.inference import Inference
 from nextscale.infra.config.section import Section, _is_empty, add_fields, is_none
-from nextscale.infra.config.yaml_model import load_yaml_model
+from nextscale.infra.config.yaml_model import _parse, _read, load_yaml_model
 from nextscale.infra.families import (
     BASE_FAMILY,
     BUILT_FROM,
@@ -43,6 +43,7 @@ from nextscale.jobs.common.recipe.fit_section import FitSection
 from nextscale.jobs.common.recipe.formats import DEFAULT_FORMAT, upgrade
 from nextscale.jobs.common.recipe.formats import FORMAT as FORMAT
 from nextscale.jobs.common.recipe.inherited import inherit
+from nextscale.jobs.common.recipe.merge import get_value
 from nextscale.jobs.common.recipe.nightly_section import Nightly
 from nextscale.jobs.common.recipe.variants_section import Seeds, Variants
 from nextscale.jobs.common.vlm.settings import SourceText, VlmSettings
@@ -604,6 +605,8 @@ def read_recipe(
 ) -> Recipe:
     """Read and validate a recipe from a YAML file, in any supported format version. No fit is applied.
 
+    A file with `fit.choose` stands for the recipe beside it that trains from scratch.
+
     Args:
         path: the path of a local YAML file.
         overrides: `dotted.key=value` settings that override the file.
@@ -616,4 +619,6 @@ def read_recipe(
         UserError: the file cannot be read, is invalid, or is from a newer release. The message names the
             line.
     """
+    if isinstance(scratch := get_value(_parse(_read(path), path)[1], "fit.choose.scratch"), str):
+        path = os.path.join(os.path.dirname(path), f"{os.path.basename(scratch)}.yaml")
     return load_yaml_model(Recipe, path, overrides, context={"assumed_format": assumed_format, "home": home})

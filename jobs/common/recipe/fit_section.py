@@ -51,6 +51,8 @@ class FitConditions(Section):
     """Whether the jobs must run on this machine's CPU, and that CPU must have native bf16 instructions."""
     min_images: int | None = Field(default=None, ge=1)
     """The source `t2i` must have at least this many images."""
+    min_records: int | None = Field(default=None, ge=1)
+    """The sources with images or videos must have at least this many records together."""
     has_images: bool = False
     """If true, the rule applies only if some source has images or videos, and not only text."""
     model: str | None = None
@@ -85,6 +87,19 @@ class FittedSource(Section):
     """Whether the family also joins if there are captioned images. Otherwise it joins only without them."""
 
 
+class RecipeChoice(Section):
+    """Two shipped recipes, of which a home runs the one that suits its data and its settings."""
+
+    base: str
+    """The recipe that continues a base model."""
+    scratch: str
+    """The recipe that trains from scratch."""
+    scratch_from: int = Field(ge=1)
+    """The number of records with images or videos from which a new home trains from scratch."""
+    assumes: list[str] = Field(default=[])
+    """The dotted keys that the base model decides. If you change one, the home trains from scratch."""
+
+
 class FitSection(Section):
     """The rules that adapt a recipe to the machine, the data and the base model: docs/reference/fit.md."""
 
@@ -114,6 +129,8 @@ class FitSection(Section):
 
     They need `mixture`, and apply only to a source that is set and is a plain folder or a folder of edits.
     """
+    choose: RecipeChoice | None = None
+    """The recipes between which this file chooses. The file then has no other key but `format` and `name`."""
 
     @property
     def has_choices(self) -> bool:
