@@ -37,7 +37,8 @@ DATASETS = {
 
 def generate_results(home: Path, name: str) -> dict[str, list[Result]]:
     """Return a model's results for the first held-out examples of each family. A seed is a position."""
-    (packs,) = (str(path.parent) for path in (home / "packs/pretrain_large").rglob("manifest.parquet"))
+    # All packs of a home hold out the same examples.
+    packs = min(str(path.parent) for path in (home / "packs/pretrain_large").rglob("manifest.parquet"))
     model, held_out, results = load_model(name)[0], read_held_out(packs, EXAMPLES), {}
     generator = model.prepare([["an image"]]).generator
     for family in (family for family in DATASETS if family in held_out):

@@ -27,6 +27,7 @@ _COMMON = {
     r"nightly\.cron": ("Nightly packing", "Time"),
     r"nightly\.timezone": ("Nightly packing", "Time zone"),
     r"stages\.([^.]+)\.steps": (r"Training: \1", "Steps"),
+    r"stages\.([^.]+)\.readings\.mean": (r"Training: \1", "Readings of a record, if Steps is 0"),
     r"stages\.([^.]+)\.learning_rate": (r"Training: \1", "Learning rate"),
     r"stages\.([^.]+)\.mixture": (r"Training: \1", "Mixture"),
     r"evaluation\.prompts": ("Samples", "Prompts"),

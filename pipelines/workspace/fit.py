@@ -157,7 +157,7 @@ def _describe_growth(draft: Draft, fit: Fit) -> str:
         return ""
     return (
         f"\nfit: to give every worker the same work, batches are larger than on one GPU: {', '.join(grown)}. "
-        "The steps and learning rates are the same, so a training sees more data"
+        "The learning rates are the same"
     )
 
 

@@ -39,7 +39,7 @@ from nextscale.jobs.pack.assign import pack_window
 from nextscale.jobs.pack.packers import PACKERS, Limits
 from nextscale.jobs.pack.records import Columns, make_salt
 from nextscale.jobs.pack.run import run
-from nextscale.jobs.pack.settings import Packing, PackSettings, Portion
+from nextscale.jobs.pack.settings import Packing, PackSettings, Portion, Rebalancing
 from nextscale.model.tokenizer import TokenizerConfig
 from nextscale.model.transformer.cost import flops_per_pair, flops_per_position
 
@@ -61,6 +61,7 @@ def pack(tokenizer: str) -> Pack:
         forgotten: tuple[int, ...] = (),
         composed: Sequence[str] = (),
         report: Reporter | None = None,
+        rebalancing: Rebalancing | None = None,
         **packing: Any,
     ) -> Manifest:
         settings = PackSettings(
@@ -71,6 +72,7 @@ def pack(tokenizer: str) -> Pack:
             model=Model(preset="tiny"),
             packs_per_step=2,
             forgotten=forgotten,
+            rebalancing=rebalancing,
         )
         inputs = {f"tokens/{i}": [folder] for i, folder in enumerate(folders)}
         spec: JobSpec[Any] = JobSpec[PackSettings](
@@ -188,6 +190,22 @@ def test_files_say_what_their_rows_use(write_tokens: WriteTokens, pack: Pack, tm
     assert read_schedules(schema) == {SCHEDULE.name: SCHEDULE}
     assert read_provenance(schema)["tokenizer"] == "t"
     assert read_provenance(schema)["seed"] == 3
+
+
+@pytest.mark.parametrize("limit", [3, None])
+def test_a_small_family_is_packed_only_as_often_as_the_limit_allows(
+    write_tokens: WriteTokens, pack: Pack, tmp_path: Path, limit: float | None
+) -> None:
+    folders = [write_tokens("d0", [list(range(200, 300))]), write_tokens("all", [[7, 8, 9]], "text", None)]
+    options = {"mixture": {"t2i": 1, "text": 1}, "repeat_scarce": True}
+    manifest = pack(folders, tmp_path / "out", rebalancing=Rebalancing(max_oversampling=limit), **options)
+    rows, usage = catalogue(tmp_path / "out"), manifest.metadata["usage"]
+    mean = sum(row["tokens"] * len(row["packs"]) for row in rows) / sum(row["tokens"] for row in rows)
+    times = np.mean([len(row["packs"]) for row in rows if row["portion"] == "text"])
+    assert usage["mean_repeats"] == pytest.approx(mean, rel=0.02)
+    assert usage["repeats"]["text"] == pytest.approx(times, abs=1)
+    assert (times < 3 * mean + 1, usage["limited"]) == ((True, ["text"]) if limit else (False, []))
+    assert all(row["packs"] for row in rows)
 
 
 def test_the_order_of_folders_changes_no_byte_and_the_seed_does(

@@ -1,0 +1,36 @@
+"""Rebalancing lowers the weight of a portion that is too small for it, and gives the rest to the others."""
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from nextscale.jobs.pack.mixture import rebalance
+from nextscale.jobs.pack.settings import Rebalancing
+
+PORTIONS = st.dictionaries(
+    st.sampled_from("abcde"), st.tuples(st.integers(1, 10**9), st.floats(0.01, 10)), min_size=1
+)
+
+
+@given(PORTIONS, st.floats(1, 20))
+def test_no_portion_exceeds_the_limit_and_the_others_keep_their_proportions(portions, limit):
+    available, mixture = ({name: pair[at] for name, pair in portions.items()} for at in (0, 1))
+    weights, total = rebalance(available, mixture, Rebalancing(max_oversampling=limit)), sum(mixture.values())
+    assert sum(weights.values()) == pytest.approx(total)
+    oversampling = {one: weights[one] / total * sum(available.values()) / available[one] for one in weights}
+    assert max(oversampling.values()) <= limit * (1 + 1e-6)
+    factors = [weights[one] / mixture[one] for one in weights if oversampling[one] < limit * (1 - 1e-6)]
+    assert factors == pytest.approx(factors[:1] * len(factors))
+    assert all(factor >= 1 - 1e-6 for factor in factors)
+
+
+def test_a_single_record_gets_almost_nothing_unless_the_limit_is_off():
+    available, mixture = {"t2i": 999, "edit": 1}, {"t2i": 1.0, "edit": 1.0}
+    assert rebalance(available, mixture, Rebalancing(max_oversampling=3))["edit"] == pytest.approx(0.006)
+    assert rebalance(available, mixture, Rebalancing(max_oversampling=None)) == mixture
+
+
+def test_replay_keeps_its_share_and_does_not_count_as_data():
+    available, mixture = {"t2i": 10, "replay": 1000}, {"t2i": 0.6, "replay": 0.4}
+    assert rebalance(available, mixture, Rebalancing(max_oversampling=3, fixed=("replay",))) == mixture
+    assert rebalance(available, mixture, Rebalancing(max_oversampling=3))["t2i"] < 0.03
