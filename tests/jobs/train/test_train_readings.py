@@ -3,6 +3,7 @@
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
+from tests.jobs.support import KillAt, KilledError
 
 from nextscale.assets.lineage.reads import Reading
 from nextscale.infra.outputs.manifest import read_table
@@ -72,15 +73,18 @@ def test_other_packs_begin_an_epoch_that_the_previous_stage_has_not_begun():
 
 
 def test_the_second_stage_reads_the_packs_that_the_first_has_not(make_spec):
-    def train(name, previous=None, **stage):
+    def train(name, previous=None, killed_at=None, **stage):
         spec = make_spec(name, previous, packs_per_step=1, **stage)
+        if killed_at:
+            with pytest.raises(KilledError):
+                run(spec, KillAt(killed_at))
         run(spec, SilentReporter())
         # The seven packs have different lengths.
         return spec.output, read_table(f"{spec.output}/data/metrics.parquet")["tokens"].to_pylist()
 
     own = {"caption_dropout": 0, "steps": 0}
     first, early = train("first", readings={"mean": 3 / 7, "max": 1}, **own)
-    _, late = train("second", first, readings={"mean": 4 / 7, "max": 1}, **own)
+    _, late = train("second", first, killed_at=3, readings={"mean": 4 / 7, "max": 1}, **own)
     _, repeated = train("plain", first, caption_dropout=0, steps=7)
     assert (len(early), early + late) == (3, repeated)
     assert late != repeated[:4]

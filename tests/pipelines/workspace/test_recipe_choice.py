@@ -124,3 +124,9 @@ def test_the_mixture_of_a_variant_or_of_the_launch_form_wins_too(draft, tmp_path
     changes = {"stages.pretrain_large.mixture": {"t2i": 1, "understanding": 1}}
     changed = apply_changes(draft().recipe, changes, str(tmp_path / "a.yaml"), str(tmp_path / "home"))
     assert [stage.readings.rebalance for stage in changed.stages.values()] == [True, False]
+
+
+@pytest.mark.parametrize("more", [[], ["stages.pretrain_large.steps=50"]])
+def test_a_length_that_steps_hides_gets_a_warning(draft, more):
+    notes = draft(*more, "stages.pretrain_large.readings.mean=6", explains=True).notes
+    assert any("because stages.pretrain_large.steps is set" in note for note in notes) == bool(more)
