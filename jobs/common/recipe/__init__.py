@@ -43,7 +43,6 @@ from nextscale.jobs.common.recipe.fit_section import FitSection
 from nextscale.jobs.common.recipe.formats import DEFAULT_FORMAT, upgrade
 from nextscale.jobs.common.recipe.formats import FORMAT as FORMAT
 from nextscale.jobs.common.recipe.inherited import inherit
-from nextscale.jobs.common.recipe.merge import get_value
 from nextscale.jobs.common.recipe.nightly_section import Nightly
 from nextscale.jobs.common.recipe.variants_section import Seeds, Variants
 from nextscale.jobs.common.vlm.settings import SourceText, VlmSettings
@@ -619,6 +618,7 @@ def read_recipe(
         UserError: the file cannot be read, is invalid, or is from a newer release. The message names the
             line.
     """
-    if isinstance(scratch := get_value(_parse(_read(path), path)[1], "fit.choose.scratch"), str):
-        path = os.path.join(os.path.dirname(path), f"{os.path.basename(scratch)}.yaml")
+    fit = _parse(_read(path), path)[1].get("fit")
+    if isinstance(fit, dict) and isinstance(choice := fit.get("choose"), dict):
+        path = os.path.join(os.path.dirname(path), f"{os.path.basename(str(choice.get('scratch')))}.yaml")
     return load_yaml_model(Recipe, path, overrides, context={"assumed_format": assumed_format, "home": home})
