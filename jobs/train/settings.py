@@ -59,7 +59,7 @@ class Readings(Section):
     min_steps: int = Field(default=1, ge=1)
     """The least number of steps, however few records there are."""
     max_steps: int | None = Field(default=None, ge=1)
-    """The greatest number of steps, which also wins over `min_steps`. Null: no limit."""
+    """The greatest number of steps. Null: no limit."""
     rebalance: bool = True
     """Whether packing may lower a family's weight for `max`. Otherwise the run only warns.
 

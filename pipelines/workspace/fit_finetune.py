@@ -5,6 +5,7 @@ Unlike the image size, these are derived again whenever the user's settings chan
 
 from __future__ import annotations
 
+import math
 import os
 from dataclasses import replace
 from typing import Any
@@ -74,11 +75,11 @@ def _find_recommendations(draft: Draft, recipe: Recipe) -> Recommendations | Non
     for kept in (draft.layers.recommendations, earlier):
         if kept and (kept.model, kept.has_lora) == (model, has_lora):
             return kept
-    values, key = read_finetune_settings(model, has_lora), f"stages.{_STAGE}"
-    if get_value(draft.written, f"{key}.readings"):  # The model's steps suit a few images, but not thousands.
-        values = {
-            f"{key}.readings.min_steps" if one == f"{key}.steps" else one: values[one] for one in values
-        }
+    values, key = dict(read_finetune_settings(model, has_lora)), f"stages.{_STAGE}"
+    readings, steps = recipe.stages[_STAGE].readings, str(values.get(f"{key}.steps"))
+    # The model's steps suit a few images, so a large dataset may take more.
+    if readings and steps.isdecimal() and 0 < int(steps) <= (readings.max_steps or math.inf):
+        values[f"{key}.readings.min_steps"] = values.pop(f"{key}.steps")
     return Recommendations(model=model, has_lora=has_lora, values=values)
 
 

@@ -32,7 +32,7 @@ def report(readings=(), **more):
         ({}, {}, 100, ""),
         ({"min_steps": 300}, {}, 300, "asks for 100, but stages.sft.readings.min_steps is 300"),
         (
-            {"min_steps": 300, "max_steps": 50},
+            {"max_steps": 50},
             {},
             50,
             "asks for 100, but stages.sft.readings.max_steps is 50",
