@@ -32,9 +32,9 @@ STAGES = {"pretrain_small": 0.25, "pretrain_large": 0.75}
 """Each stage's fraction of the readings."""
 
 TRIALS: dict[str, dict[str, tuple[float, float | None]]] = {
-    "example": {"short": (2, 6), "default": (4, 12), "long": (8, 24)},
-    "few-edits": {"default": (4, 12), "unlimited": (4, None)},
-    "few-photos": {"default": (4, 12), "unlimited": (4, None)},
+    "example": {"short": (2, 6), "default": (4, 12)},
+    "few-edits": {"default": (4, 12)},
+    "few-photos": {"default": (4, 12)},
 }
 """The mean and the greatest number of readings of each trial, by dataset. None switches the limit off."""
 

@@ -63,7 +63,7 @@ class Readings(Section):
     rebalance: bool = True
     """Whether packing may lower a family's weight for `max`. Otherwise the run only warns.
 
-    It becomes false if `--set`, a variant or the web UI gives a weight above 0 in the stage's `mixture`.
+    It becomes false if `--set`, a variant or the web UI gives another weight above 0 in `mixture`.
     """
 
     @property

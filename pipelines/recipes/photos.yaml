@@ -85,7 +85,7 @@ fit:
         curation.t2i.main_subject.min_side: 224
     gpu:
       when: {device: cuda}
-      values: {tokens.device: cuda}
+      values: {tokens.device: cuda, stages.pretrain.packing.max_tokens: 8192}
     remote_gpus:        # `auto` would not start a cluster's GPU nodes, or would evaluate on its head node's CPU
       when: {remote_gpus: true}
       values: {device: cuda}

@@ -145,7 +145,7 @@ class Draft:
             "assumed_format": self.layers.file.assumed_format,
             "written": self.written | {"anchored": targets},
             "overridden": [one.key for one in _join(layers)],
-            "chosen": [one.key for one in _join(self._list_user_layers())],
+            "chosen": self._list_chosen_keys(),
             "given": [one.key for one in self.given],
             "is_quiet": not warns,
         }
@@ -158,6 +158,11 @@ class Draft:
         return (
             f"{file.path}:{yaml_model._line(yaml_model._parse(file.text, file.path)[0], [*key.split('.')])}"
         )
+
+    def _list_chosen_keys(self) -> list[str]:
+        """Return the keys that the user has set, without weights that only repeat those of the other layers."""
+        keys = (one.key for one in _join(self._list_user_layers()))
+        return [key for key in keys if ".mixture" not in key or self.find_changed([key])]
 
     def _merge(self, automatic: Sequence[Layer], own: Sequence[Layer]) -> Merged:
         number = str(self.written.get("format"))

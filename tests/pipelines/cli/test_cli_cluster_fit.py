@@ -63,8 +63,8 @@ def test_an_unreachable_cluster_is_shown_without_the_limits_of_this_machine(
     values, notes = show(in_process, *options(*settings), "--fit=256")
     assert message in notes
     assert "curation.t2i.main_subject.max_images" not in values
-    assert (values["levels.large.schedule"][-1], values["stages.pretrain_large.steps"]) == (32, 3000)
-    values, notes = show(in_process, *options(*settings, "device=cuda"))
+    assert (values["levels.large.schedule"][-1], values["stages.pretrain_large.readings.max_steps"]) == (32, 100000)
+    values, notes = show(in_process, *options(*settings, "device=cuda", "expected.t2i.count=2e4"))
     assert message in notes
     assert (values["tokens.device"], values["model.sizes.hidden"]) == ("cuda", 512)
     assert not (tmp_path / "home").exists()
@@ -176,7 +176,7 @@ def test_a_cluster_of_cpus_gets_its_own_cores_and_weights(forked_python, tmp_pat
     assert [one.curation.video.flow.kind for one in (without, with_weights)] == ["dis", "raft"]
     assert (without.reinforcement.threads, without.reinforcement.steps, without.tokens.device) == (
         3,
-        200,
+        36,
         "cpu",
     )
     assert without.curation.t2i.main_subject.max_images is None

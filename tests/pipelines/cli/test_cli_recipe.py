@@ -35,7 +35,7 @@ def test_each_value_is_printed_with_its_origin(home, in_process):
 
 def test_options_are_previewed_and_not_stored(home, in_process, tmp_path):
     files = {one: one.read_bytes() for one in home.rglob("*") if one.is_file()}
-    assert "1400  # fit" in in_process("recipe", STEPS, "--unset", STEPS).stdout
+    assert "=0  # default" in in_process("recipe", STEPS, "--unset", STEPS).stdout
     done = in_process("recipe", "model", "--set", "model.preset=small")
     assert "hidden by model.sizes" in done.stderr
     assert "nothing was stored" in done.stderr
@@ -86,4 +86,4 @@ def test_the_command_the_api_and_the_page_agree_and_the_page_takes_back_a_settin
         assert visitor.get("/recipe.yaml").text == (tmp_path / "mine.yaml").read_text()
         assert "Did you mean" in visitor.get("/recipe?key=stpes").text
         visitor.post("/recipe/unset", data={"key": STEPS}).raise_for_status()
-    assert resume(str(home)).recipe.stages["pretrain"].steps == 1400
+    assert resume(str(home)).recipe.stages["pretrain"].steps == 0

@@ -33,11 +33,13 @@ def test_the_users_settings_win_and_a_lora_gets_only_the_general_ones(model):
 
     def read_stage(*settings):
         stage = read_recipe(model, *settings).stages["finetune"]
-        return stage.steps, stage.warmup_steps
+        return stage.steps, stage.readings.min_steps, stage.warmup_steps
 
-    assert read_stage() == (7, 3)
-    assert read_stage("stages.finetune.steps=9") == (9, 3)
-    assert read_stage("stages.finetune.lora={rank: 2}") == (7, 10)
+    assert read_stage() == (0, 7, 3)
+    assert read_stage("stages.finetune.steps=9") == (9, 7, 3)
+    assert read_stage("stages.finetune.lora={rank: 2}") == (0, 7, 10)
+    (model / "finetune.json").write_text(json.dumps({"always": {"stages.finetune.steps": 9000}}))
+    assert read_stage() == (9000, 250, 10)
 
 
 @pytest.mark.parametrize(

@@ -25,7 +25,7 @@ def fit(tmp_path, monkeypatch):
     def read(recipe, gpus, *settings, **options):
         monkeypatch.setattr(torch.cuda, "is_available", lambda: gpus > 0)
         monkeypatch.setattr(torch.cuda, "device_count", lambda: gpus)
-        source = [f"sources.t2i.uri={tmp_path}", "expected.t2i.count=500"] if recipe else []
+        source = [f"sources.t2i.uri={tmp_path}", "expected.t2i.count=20000"] if recipe else []
         return draft_with_fit(str(tmp_path / "home"), recipe, [*source, *settings], **options)
 
     return read
@@ -59,7 +59,7 @@ def test_every_gpu_gets_the_same_work(fit, name, gpus):
 def test_a_batch_grows_only_when_its_packs_cannot_be_shorter(fit, gpus, packs, length, growth):
     workspace = fit("unified", gpus)
     stage = workspace.recipe.stages["pretrain_large"]
-    assert (stage.packs_per_step, stage.packing.max_tokens, stage.steps) == (packs, length, 15000)
+    assert (stage.packs_per_step, stage.packing.max_tokens, stage.readings.mean) == (packs, length, 14)
     assert ("stages.pretrain_large" in workspace.fit_note) == bool(growth)
     assert not growth or f"stages.pretrain_large {growth}" in workspace.fit_note
 

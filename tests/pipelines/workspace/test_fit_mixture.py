@@ -113,23 +113,22 @@ def test_a_setting_that_the_base_cannot_follow_trains_from_scratch_and_says_so(d
     workspace = draft(["t2i"], setting)
     recipe = workspace.recipe
     assert (recipe.model.pretrained, recipe.tokenizer.pretrained) == (None, None)
-    assert [(one.level, one.steps) for one in recipe.stages.values()] == [("small", 300), ("large", 1000)]
-    assert f"does not continue the model unified-base, since you changed {setting[:5]}" in workspace.fit_note
+    assert [(one.level, one.readings.max_steps) for one in recipe.stages.values()] == [("small", 300), ("large", 1000)]
+    assert f"runs the recipe unified-scratch, since you changed {setting[:5]}" in workspace.fit_note
 
 
-def test_a_gpu_or_text_alone_trains_from_scratch(draft):
-    assert draft(["t2i"], has_gpu=True, gpus=1).recipe.model.pretrained is None
+def test_text_alone_trains_from_scratch(draft):
     assert draft(["text"]).recipe.model.pretrained is None
 
 
 def test_the_mixture_is_printed_and_follows_later_sources_and_weights(draft):
     first = draft(["edit", "video"], "model.pretrained=null", explains=True)
-    assert first.notes[0].startswith("mixture: 71% edit, 29% video.")
+    assert first.notes[0].startswith("mixture: 71% edit, 29% video;")
     assert "no GRPO" in first.notes[1]
     assert not any("derived: sources" in note for note in first.notes)
     first.keep_recipe()
     later = draft(["t2i"], "stages.pretrain_large.mixture.video=0", recipe=None, explains=True)
-    assert later.notes[0].startswith("mixture: 60% t2i, 7% understanding, 33% edit.")
+    assert later.notes[0].startswith("mixture: 60% t2i, 7% understanding, 33% edit;")
     assert later.recipe.reinforcement
 
 

@@ -30,6 +30,7 @@ from nextscale.pipelines.workspace.home import Workspace, resume
 from nextscale.pipelines.workspace.recipe_changes import list_changes, to_json
 
 IMAGES, STEPS = "sources.t2i.uri=images", "stages.pretrain.steps"
+MAX_STEPS = "stages.pretrain.readings.max_steps"
 FLOWERS, VIDEOS = "model.pretrained=flowers-v2", "sources.video.uri=videos"
 FITTED = [("photos",), ("folder",), ("finetune", FLOWERS), ("finetune", "sources.edit.uri=edits")]
 
@@ -140,9 +141,9 @@ def test_a_deployment_of_a_copied_file_gets_the_fit_too(monkeypatch, tmp_path):
 
 
 def test_a_value_comes_from_the_last_layer_that_sets_it(tmp_path):
-    key = "stages.finetune.steps"
+    key = "stages.finetune.readings.min_steps"
     text = (SHIPPED / "finetune.yaml").read_text()
-    line = text.splitlines().index("    steps: 250") + 1
+    line = text[: text.index("min_steps: 250")].count("\n") + 1
     rule = f"  pixels: [128]\n  rules:\n    mine: {{values: {{{key}: 33}}}}\n"
     (tmp_path / "mine.yaml").write_text(text.replace("  rules:\n", rule))
     for recipe, settings, expected in [
@@ -163,7 +164,9 @@ def test_a_value_comes_from_the_last_layer_that_sets_it(tmp_path):
     [
         ("photos", "levels.photo.schedule=[1, 2, 4]", []),
         ("photos", "model.preset=small", []),
-        ("photos", "stages.pretrain.epochs=2", [STEPS]),
+        ("photos", "stages.pretrain.epochs=2", []),
+        ("folder", "stages.pretrain_256.epochs=2", ["stages.pretrain_256.steps"]),
+        ("photos", "stages.pretrain.mixture.t2i=2", ["stages.pretrain.readings.rebalance"]),
         ("photos", "stages.pretrain.workers=2", ["stages.pretrain.threads"]),
         ("folder", "levels.256.pad=false", []),
         ("folder", "levels.256.schedule=table14", ["levels.256.scales"]),
@@ -191,7 +194,7 @@ def test_a_setting_changes_only_derived_values_and_says_so(monkeypatch, name, se
 @pytest.mark.parametrize(
     ("name", "settings", "hider"),
     [
-        ("photos", ["model.preset=small"], "model.sizes (hidden 512, layers 8"),
+        ("photos", ["model.preset=small"], "model.sizes (hidden 128, layers 4"),
         ("photos", ["tokenizer.pixel.steps=5"], "tokenizer.autoencoder is set"),
         ("photos", ["device=cpu"], "tokens.device"),
         ("photos", ["curation.video.crop_bars=true"], "sources.video is not set"),
@@ -349,7 +352,7 @@ def test_relative_paths_and_plug_ins_keep_their_meaning_in_another_folder_and_af
     assert moved.sources.t2i.uri == str(tmp_path / "moved/images")
     assert moved.curation.t2i.scores["blue"].code.folder == str(tmp_path / "moved")
     origins = {one["key"]: one["origin"] for one in nextscale.Project(home="moved/home").recipe()}
-    assert (origins["sources.t2i.uri"], origins[STEPS]) == ("--set", "fit: rule cpu")
+    assert (origins["sources.t2i.uri"], origins[MAX_STEPS]) == ("--set", "fit: rule cpu")
     assert run(None, IMAGES, home="moved/home").sources.t2i.uri == str(tmp_path / "images")
 
 
@@ -358,35 +361,35 @@ def test_an_upgrade_of_a_shipped_recipe_changes_only_new_homes(tmp_path, monkeyp
     run("demo")
     newer = shutil.copytree(SHIPPED, tmp_path / "newer")
     text = (newer / "photos.yaml").read_text()
-    (newer / "photos.yaml").write_text(text.replace("passes: 16", "passes: 4").replace(": 1400", ": 900"))
+    (newer / "photos.yaml").write_text(text.replace("passes: 16", "passes: 4").replace(": 4000", ": 2000"))
     monkeypatch.setattr(drafting, "SHIPPED", newer)
     assert run("photos", IMAGES) == run(None, asked="auto") == before
-    assert list_changes(before, read("photos", IMAGES, home="new").recipe) == {"model.passes": 4, STEPS: 900}
+    assert list_changes(before, read("photos", IMAGES, home="new").recipe) == {"model.passes": 4, MAX_STEPS: 2000}
 
 
 def test_an_edit_of_the_users_own_file_applies_also_to_its_fit(tmp_path):
     shutil.copy(SHIPPED / "photos.yaml", "mine.yaml")
     before, file = run("mine.yaml", IMAGES), tmp_path / "mine.yaml"
     assert run("mine.yaml", IMAGES, has_gpu=True) == before
-    file.write_text(file.read_text().replace("passes: 16", "passes: 4").replace(": 1400", ": 900"))
-    assert list_changes(before, run("mine.yaml", IMAGES)) == {"model.passes": 4, STEPS: 900}
+    file.write_text(file.read_text().replace("passes: 16", "passes: 4").replace(": 4000", ": 2000"))
+    assert list_changes(before, run("mine.yaml", IMAGES)) == {"model.passes": 4, MAX_STEPS: 2000}
     file.write_text(file.read_text().replace("  pretrain:\n", "  main:\n").replace("[pretrain]", "[main]"))
     with pytest.raises(UserError, match=r"mine\.yaml:\d+: fit\.rules\.cpu sets stages\.pretrain, .* main"):
         read("mine.yaml", IMAGES)
 
 
 def test_a_wrong_value_in_a_rule_is_blamed_on_the_rule(tmp_path):
-    (tmp_path / "mine.yaml").write_text((SHIPPED / "photos.yaml").read_text().replace(": 1400", ": many"))
-    with pytest.raises(UserError, match=f"fit: rule cpu: {STEPS}"):
+    (tmp_path / "mine.yaml").write_text((SHIPPED / "photos.yaml").read_text().replace(": 4000", ": many"))
+    with pytest.raises(UserError, match=f"fit: rule cpu: {MAX_STEPS}"):
         read("mine.yaml", IMAGES)
 
 
 def test_an_edit_of_the_stored_recipe_is_kept(tmp_path):
     run("photos", IMAGES)
     current = tmp_path / "home/recipes/current.yaml"
-    current.write_text(current.read_text().replace("steps: 1400", "steps: 55"))
-    assert run(None, "seed=1").stages["pretrain"].steps == 55
-    assert explain(STEPS)[STEPS] == (55, "a change of the stored recipe")
+    current.write_text(current.read_text().replace("max_steps: 4000", "max_steps: 5500"))
+    assert run(None, "seed=1").stages["pretrain"].readings.max_steps == 5500
+    assert explain(MAX_STEPS)[MAX_STEPS] == (5500, "a change of the stored recipe")
 
 
 def test_a_home_whose_base_model_is_gone_still_takes_settings(tmp_path):
@@ -414,7 +417,7 @@ def test_a_damaged_file_of_layers_is_named_and_never_overwritten(tmp_path, conte
 
 def test_the_layers_of_a_newer_release_are_refused(tmp_path):
     run("photos", IMAGES)
-    (tmp_path / "home/recipes/layers.json").write_text('{"format": 2}')
+    (tmp_path / "home/recipes/layers.json").write_text('{"format": 3}')
     with pytest.raises(UserError, match="Upgrade nextscale"):
         run(None, "seed=1")
 
