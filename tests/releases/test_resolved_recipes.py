@@ -28,13 +28,12 @@ from nextscale.pipelines.workspace.drafting import SHIPPED, draft
 pytestmark = pytest.mark.integration
 
 QUALITY = "model.passes curation.t2i.main_subject"
-ON_A_CPU = "stages.pretrain.steps stages.pretrain.threads"
+ON_A_CPU = "stages.pretrain.threads"
 FOLDER_MODEL = "model tokens.self_correction stages evaluation"
 FOLDER_ON_A_GPU = (
     "tokens.device stages.pretrain_256.workers "
     "stages.alignment.packing.min_balance stages.pretrain_256.packing.min_balance"
 )
-UNIFIED_ON_A_GPU = "stages.pretrain_small.workers stages.pretrain_large.workers"
 QUICKER_DEMO = (
     "overview tokens.batch_size tokenizer.threads tokenizer.semantic.threads reinforcement.threads "
     "stages.alignment.threads stages.pretrain_256.threads stages.continued.threads stages.sft.threads "
@@ -46,7 +45,6 @@ CHANGED_SINCE_0_5 = {
     # A training has one worker for each GPU, and tokens are extracted there.
     "folder, gpu": FOLDER_ON_A_GPU,
     "folder, gpu, many": FOLDER_ON_A_GPU,
-    "unified, gpu": UNIFIED_ON_A_GPU,
     # A cluster gets the rules for its nodes, but not the limits of a single CPU machine.
     "photos, cluster": "stages.pretrain.threads",
     "folder, cluster": f"{FOLDER_MODEL} levels tokenizer curation",
@@ -114,6 +112,22 @@ DEFAULTS_OF_FORMAT_3 = (
 
 NEW_SINCE_0_6 = {"inference.reduced_decoding"}
 
+BASE_ON_A_GPU = "curation evaluation levels model reinforcement stages tokenizer.pretrained"
+CHANGED_SINCE_0_6 = {
+    # A few photos get a small model, or continue the base model, on a GPU too.
+    **dict.fromkeys(
+        ("photos, gpu", "photos, gpu, small images", "photos, gpu, preset"), "model.sizes stages.pretrain"
+    ),
+    **dict.fromkeys(("unified, gpu", "unified, cluster, cuda"), BASE_ON_A_GPU),
+    # The base model has the same warm-up and the same GRPO on all machines that do not limit them.
+    "unified, cluster": "reinforcement.steps stages.pretrain_small.warmup_steps stages.pretrain_large.warmup_steps",
+}
+"""The keys and sections in which a new home differs on purpose from one of 0.6.0."""
+
+CHANGED_SINCE_0_5 |= {name: keys for name, keys in CHANGED_SINCE_0_6.items() if name.startswith("photos")}
+CHANGED_SINCE_0_5["unified, gpu"] = f"{BASE_ON_A_GPU} tokenizer.small_decoder"
+CHANGED_SINCE_0_5["unified, cluster, cuda"] += " evaluation tokenizer.pretrained"
+
 
 @pytest.fixture
 def recorded(tmp_path, monkeypatch):
@@ -139,6 +153,14 @@ def differing_keys(one, other):
     return sorted(key for key in one | other if one.get(key) != other.get(key))
 
 
+def list_new_differences(new, released):
+    """Return the keys in which a new home's recipe differs, except for lengths that now follow the data."""
+    values = read_values(new)
+    stages = {key.partition(".readings.")[0] for key in values if ".readings." in key}
+    lengths = {f"{stage}.steps" for stage in stages if not values[f"{stage}.steps"]}
+    return [key for key in differing_keys(new, released) if ".readings." not in key and key not in lengths]
+
+
 @pytest.mark.parametrize("name", CASES)
 def test_a_command_gives_the_recorded_recipe(recorded, tmp_path, name):
     case = recorded(name)
@@ -148,7 +170,7 @@ def test_a_command_gives_the_recorded_recipe(recorded, tmp_path, name):
     defaulted = () if case["before"] else DEFAULTS_OF_FORMAT_3
     sections = {
         next((one for one in corrected if is_within(key, one)), key)
-        for key in differing_keys(recipe, case["recipe"])
+        for key in (differing_keys if case["before"] else list_new_differences)(recipe, case["recipe"])
         if not any(is_within(key, one) for one in defaulted)
     }
     assert read_values(recipe).get("inference.precision", "auto") == "auto"
@@ -179,7 +201,7 @@ def test_a_home_with_stored_layers_keeps_its_recipe(recorded, tmp_path, name):
 @pytest.mark.parametrize("name", [name for name, one in (CASES | CASES_SINCE_0_5).items() if len(one) == 1])
 def test_a_new_home_differs_from_one_of_0_5_only_on_purpose(recorded, tmp_path, name):
     case, (command,) = recorded(name, "0.5.0"), (CASES | CASES_SINCE_0_5)[name]
-    changed_keys = differing_keys(execute(command, tmp_path / case["home"]), case["recipe"])
+    changed_keys = list_new_differences(execute(command, tmp_path / case["home"]), case["recipe"])
     changed_keys = set(changed_keys) - NEW_SINCE_0_6
     expected = CHANGED_SINCE_0_5.get(name, "").split()
     assert {next((one for one in expected if is_within(key, one)), key) for key in changed_keys} == set(
@@ -192,8 +214,11 @@ def test_a_command_gives_the_recipe_of_0_6_the_first_time_and_again(recorded, tm
     case, (*_, last) = recorded(name, "0.6.0"), (CASES | CASES_SINCE_0_5)[name]
     for state in ("before", "after"):
         home = restore(case[state], tmp_path / case["home"])
-        changed_keys = set(differing_keys(execute(last, home), case["recipe"]))
-        assert changed_keys <= (set() if case[state] else NEW_SINCE_0_6)
+        compare = differing_keys if case[state] else list_new_differences
+        changed_keys = set(compare(execute(last, home), case["recipe"]))
+        expected = [] if case[state] else CHANGED_SINCE_0_6.get(name, "").split()
+        sections = {next((one for one in expected if is_within(key, one)), key) for key in changed_keys}
+        assert sections - (set() if case[state] else NEW_SINCE_0_6) == set(expected)
         shutil.rmtree(home)
 
 

@@ -63,7 +63,10 @@ def test_an_unreachable_cluster_is_shown_without_the_limits_of_this_machine(
     values, notes = show(in_process, *options(*settings), "--fit=256")
     assert message in notes
     assert "curation.t2i.main_subject.max_images" not in values
-    assert (values["levels.large.schedule"][-1], values["stages.pretrain_large.readings.max_steps"]) == (32, 100000)
+    assert (values["levels.large.schedule"][-1], values["stages.pretrain_large.readings.max_steps"]) == (
+        32,
+        100000,
+    )
     values, notes = show(in_process, *options(*settings, "device=cuda", "expected.t2i.count=2e4"))
     assert message in notes
     assert (values["tokens.device"], values["model.sizes.hidden"]) == ("cuda", 512)

@@ -113,7 +113,10 @@ def test_a_setting_that_the_base_cannot_follow_trains_from_scratch_and_says_so(d
     workspace = draft(["t2i"], setting)
     recipe = workspace.recipe
     assert (recipe.model.pretrained, recipe.tokenizer.pretrained) == (None, None)
-    assert [(one.level, one.readings.max_steps) for one in recipe.stages.values()] == [("small", 300), ("large", 1000)]
+    assert [(one.level, one.readings.max_steps) for one in recipe.stages.values()] == [
+        ("small", 300),
+        ("large", 1000),
+    ]
     assert f"runs the recipe unified-scratch, since you changed {setting[:5]}" in workspace.fit_note
 
 

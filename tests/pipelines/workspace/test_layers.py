@@ -364,7 +364,10 @@ def test_an_upgrade_of_a_shipped_recipe_changes_only_new_homes(tmp_path, monkeyp
     (newer / "photos.yaml").write_text(text.replace("passes: 16", "passes: 4").replace(": 4000", ": 2000"))
     monkeypatch.setattr(drafting, "SHIPPED", newer)
     assert run("photos", IMAGES) == run(None, asked="auto") == before
-    assert list_changes(before, read("photos", IMAGES, home="new").recipe) == {"model.passes": 4, MAX_STEPS: 2000}
+    assert list_changes(before, read("photos", IMAGES, home="new").recipe) == {
+        "model.passes": 4,
+        MAX_STEPS: 2000,
+    }
 
 
 def test_an_edit_of_the_users_own_file_applies_also_to_its_fit(tmp_path):
