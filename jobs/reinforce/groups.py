@@ -86,6 +86,8 @@ class Group:
     problems: list[str] = field(default_factory=list)
     seconds: dict[str, float] = field(default_factory=dict)
     """The seconds spent on each phase, such as rollout and reward. It is empty for a group read from disk."""
+    declined_by: frozenset[str] = frozenset()
+    """The rewards that answered NaN or null for every image, as for a prompt of another task."""
 
 
 def order_of(generator: Generator, prompt: Prompt, seed: int, number: int = 0, place: int = 0) -> Order:
@@ -145,7 +147,7 @@ class Panel:
         `ask` returns the scores for a reward's name, or None if that reward cannot score the prompt.
         """
         section, (count, completions, _) = self._section, drawn.codes_GCN.shape
-        rewards_GC, problems = {}, []
+        rewards_GC, problems, declining = {}, [], set()
         mask_P = np.full(drawn.old_GP.shape[1], not section.regions)
         for name, reward in section.rewards.items():
             start, key = time.monotonic(), (order.round, name)
@@ -154,6 +156,8 @@ class Panel:
             if scores is None:
                 continue
             rewards_GC[name] = np.reshape(list_training_rewards(reward, scores), (count, completions))
+            if all(one.is_declined for one in scores):
+                declining.add(name)
             if reasons := [one.problem for one in scores if one.problem]:
                 self._timeouts[key] += (
                     len(reasons) == len(scores) and time.monotonic() - start >= reward.timeout
@@ -166,7 +170,8 @@ class Panel:
                 boxes = [box for one in scores for box in one.boxes]
                 region_P = region_mask(boxes, order.schedule.grids[: section.scales]).numpy()
                 mask_P |= region_P if region_P.any() else True
-        return Group(order, drawn, rewards_GC, np.tile(mask_P, (count, 1)), problems)
+        mask_GP = np.tile(mask_P, (count, 1))
+        return Group(order, drawn, rewards_GC, mask_GP, problems, declined_by=frozenset(declining))
 
 
 def record(output: str, group: Group, step: int) -> None:

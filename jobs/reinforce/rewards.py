@@ -42,7 +42,7 @@ from nextscale.jobs.curate.understanding.read import Recogniser
 from nextscale.jobs.generate.output_files import png_bytes
 from nextscale.jobs.reinforce.colours import embed_colours
 from nextscale.jobs.reinforce.detector import Detector
-from nextscale.jobs.reinforce.judge_plugin import score_with_plugin
+from nextscale.jobs.reinforce.judge_plugin import is_declined, score_with_plugin
 from nextscale.jobs.reinforce.prompts import Prompt, Reference, open_picture
 from nextscale.jobs.reinforce.reward_encoders import CACHED_PROMPTS, RewardEncoders, SharedEncoder
 from nextscale.jobs.reinforce.settings import (
@@ -76,6 +76,9 @@ MOST = 1e30
 
 _TRIED_SEED = 2_000_000
 
+_SEARCH_SECONDS, _MAX_FAILED_PROMPTS = 120, 32
+"""The limits of the search for a prompt that a reward scores: its time, and the prompts on which it fails."""
+
 _QUOTED = re.compile(r'"([^"]+)"|“([^”]+)”')
 
 
@@ -94,6 +97,8 @@ class Score:
     """The reason why the score is missing, or an empty string."""
     distance: float | None = None
     """The mean cosine distance to the other images that were scored with this one, if they were embedded."""
+    is_declined: bool = False
+    """Whether the score is missing because the reward model answered NaN or null, rather than failed."""
 
 
 class Judge(Protocol):
@@ -166,10 +171,13 @@ def _score(judge: Judge, prompt: Prompt, pictures: Pictures) -> list[Score] | No
         raise
     except Exception as error:  # a failure on one group must not end the training
         return missing(f"{type(error).__name__}: {error}".partition("\n")[0].rstrip(": ."), len(pictures))
-    return [
-        one if abs(one.value) < MOST else Score(math.nan, problem=one.problem or f"the score is {one.value}")
-        for one in found
-    ]
+    return [one if abs(one.value) < MOST else _explain_missing(one) for one in found]
+
+
+def _explain_missing(one: Score) -> Score:
+    """Convert a score that is NaN or too large to a missing score with a reason."""
+    declined = one.is_declined if one.problem else math.isnan(one.value)
+    return Score(math.nan, problem=one.problem or f"the score is {one.value}", is_declined=declined)
 
 
 def list_training_rewards(reward: AnyReward, scores: Sequence[Score]) -> list[float]:
@@ -217,13 +225,37 @@ def try_judge(judge: Judge, name: str, prompts: Sequence[Prompt]) -> tuple[list[
         if right <= noisy or right < wrong - 0.05 * (right - noisy):
             lines.append("does not prefer the matching images; check that higher scores mean better ones")
     else:  # a server may know only the training's prompts
-        (blind,) = _score(judge, own[0], [noise]) or []
+        blind, tried = _find_first_score(judge, own, noise)
         if blind.problem and all(one.problem for row in asked for one in row):
-            fix = "Check the reward model, then run the same command again"
-            raise UserError(f"no score for any image ({blind.problem})", where, fix)
+            what = f"no score for any image ({blind.problem}), on {tried:,} of the {len(own):,} prompts"
+            raise UserError(what, where, "Check the reward model, then run the same command again")
         said = f"no score ({blind.problem})" if blind.problem else f"{blind.value:.3g}"
-        lines.append(f"{said} for noise; give some prompts an `example` to test it on good images")
+        lines.append(f"{said} for a test image; give its prompts an `example` to compare good and bad images")
     return known, [f"reward {name}: {line}" for line in lines]
+
+
+def _find_first_score(judge: Judge, prompts: Sequence[Prompt], noise: Image.Image) -> tuple[Score, int]:
+    """Score an image for one prompt after another, until a prompt gets a score.
+
+    A reward may be meant for only some of the prompts. They are tried in a random order, because the prompts
+    of one task often stand together. The image is the prompt's example, or else `noise`.
+
+    Returns:
+        That score, or else the first missing score, and the number of prompts that were tried.
+    """
+    scores: list[Score] = []
+    failures, deadline = 0, time.monotonic() + _SEARCH_SECONDS
+    for number in np.random.default_rng(0).permutation(len(prompts)):
+        prompt = prompts[number]
+        image = ImageOps.pad(open_picture(prompt.example), noise.size) if prompt.example else noise
+        (found,) = _score(judge, prompt, [image]) or []
+        scores.append(found)
+        if not found.problem:
+            return found, len(scores)
+        failures += not found.is_declined
+        if failures >= _MAX_FAILED_PROMPTS or time.monotonic() > deadline:
+            break
+    return scores[0], len(scores)
 
 
 @cache
@@ -421,7 +453,9 @@ class _PluginJudge(Judge):
     def __call__(self, prompt: Prompt, pictures: Pictures, /) -> list[Score]:
         conditions = [open_picture(image) for image in prompt.images]
         return [
-            Score(math.nan, problem=one.detail) if isinstance(one, PluginError) else Score(one)
+            Score(math.nan, problem=one.detail, is_declined=is_declined(one))
+            if isinstance(one, PluginError)
+            else Score(one)
             for one in score_with_plugin(self._host, pictures, prompt.text, _metadata(prompt), conditions)
         ]
 

@@ -63,7 +63,8 @@ from nextscale.model.transformer.scoring import code_log_probabilities
 GIVE_UP = 5
 """The number of consecutive rounds without any score from a weighted reward after which training stops.
 
-By then, the reward's server is assumed to be gone.
+By then, the reward's server is assumed to be gone. Rounds in which the reward only declines its prompts, by
+answering NaN, do not count. Such rounds stop the training only after two passes over all prompts.
 """
 
 MAX_LINES = 10
@@ -196,6 +197,9 @@ class _Trainer:
         self.checkpoints = shared_checkpoints(task, world, self._rate, self._keeps)
         self.rollouts = Rollouts(world, task, self._generator)
         self._silent: Counter[str] = Counter()
+        """For each reward, the number of rounds since its last score."""
+        self._failed: Counter[str] = Counter()
+        """For each reward, the number of those rounds in which it failed, rather than declined."""
         self._seconds: Row = {}
 
     def _rate(self, step: int) -> float:
@@ -312,10 +316,16 @@ class _Trainer:
         self._seconds["sync"] += self.rollouts.sync_seconds
         for line in [line for group in new for line in group.problems][:MAX_LINES]:
             self._world.log(line)
+        # The prompts are reshuffled in every pass, so only two passes are sure to include every prompt.
+        patience = max(GIVE_UP, 2 * math.ceil(len(self.rollouts.prompts) / self._section.prompts_per_step))
         for name, reward in self._section.rewards.items():
-            if asked := [group.rewards_GC[name] for group in new if name in group.rewards_GC]:
-                self._silent[name] = self._silent[name] + 1 if np.isnan(asked).all() else 0
-            if reward.weight and self._silent[name] >= GIVE_UP:
+            asked = [group for group in new if name in group.rewards_GC]
+            if not all(np.isnan(group.rewards_GC[name]).all() for group in asked):
+                self._silent[name] = self._failed[name] = 0
+            elif asked:
+                self._silent[name] += 1
+                self._failed[name] += any(name not in group.declined_by for group in asked)
+            if reward.weight and (self._failed[name] >= GIVE_UP or self._silent[name] >= patience):
                 where, fix = (
                     f"reinforcement.rewards.{name}",
                     "Check the reward model, then run the same command again",
@@ -324,7 +334,7 @@ class _Trainer:
                     line for group in new for line in group.problems if line.startswith(f"reward {name}:")
                 )
                 why = "".join(f"; {line.partition(': ')[2]}" for line in islice(said, 1))
-                raise SharedError(f"no image got a score in {GIVE_UP} rounds{why}", where, fix)
+                raise SharedError(f"no image got a score in {self._silent[name]} rounds{why}", where, fix)
 
     def speed(self, row: Row, seconds: float) -> Row:
         """Return a step's images per second, and the seconds of each phase, summed over workers or actors."""

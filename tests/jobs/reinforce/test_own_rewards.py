@@ -130,6 +130,43 @@ def test_a_broken_reward_is_refused_before_the_first_step():
         opened("bright")
 
 
+def write_kite_reward(otherwise, widths="range(999)"):
+    """Write a reward that scores only the prompts about kites, and gives `otherwise` for the others."""
+    own = f"'kite' in prompts[0] and images[0].width in {widths}"
+    code = f"def kites(images, prompts):\n    return bright(images, prompts) if {own} else {otherwise}\n"
+    Path("mine.py").write_text(MINE + code)
+
+
+NAN = "[float('nan')] * len(images)"
+
+
+@pytest.mark.parametrize(("otherwise", "others"), [(NAN, 100), ("[None] * len(images)", 100), ("1 / 0", 8)])
+def test_a_reward_for_one_task_is_refused_only_without_a_prompt_of_that_task(otherwise, others):
+    write_kite_reward(otherwise)
+    judge, boats = opened("kites"), [Prompt(f"boat {number}") for number in range(others)]
+    assert all(try_judge(judge, "mine", [*boats, Prompt("a kite")])[0])
+    with pytest.raises(
+        UserError, match=rf"no score for any image \(mine\.py.* {others} of the {others} prompts"
+    ):
+        try_judge(judge, "mine", boats)
+
+
+@pytest.mark.integration
+def test_many_prompts_of_another_task_in_a_row_do_not_end_the_training(reinforce):
+    section = {
+        "prompts_per_step": 1,
+        "pictures_per_prompt": 2,
+        "rewards": {"mine": {"target": "mine.py:kites"}},
+    }
+    write_kite_reward(NAN)
+    prompts = [*(f"boat {number}" for number in range(10)), "a kite"]  # Five boats must follow each other.
+    counts = reinforce(steps=11, prompts=prompts, **section).counts
+    assert (counts.kept, counts.errored) == (2, 20)
+    write_kite_reward(NAN, widths=[256])  # Only the test before the training gets a score.
+    with pytest.raises(UserError, match=r"no image got a score in 5 rounds; .*returned nan"):
+        reinforce("never", steps=6, prompts=prompts[-2:], **section)
+
+
 def test_a_gpu_that_is_not_there_is_refused(reinforce):
     with pytest.raises(UserError, match=r"rewards\.mine: asks for a GPU"):
         reinforce(rewards={"mine": {"target": "mine.py:bright", "gpus": 1}})
