@@ -32,10 +32,7 @@ class Towers:
     def __init__(self, name: str, device: str) -> None:
         self._folder, self._device = Path(name.removeprefix("local-dir:")), device
         self._loaded: set[Tower] = set()
-        with explain_lfs_pointers(self._folder), _without_weights():
-            model, _, self.prepare = open_clip.create_model_and_transforms(
-                name, load_weights=False, pretrained_text=False, device=None
-            )
+        model, self.prepare = build_without_weights(name)
         self._model: Any = model.eval()
         text = (open_clip.get_model_config(name) or {}).get("text_cfg", {})
         # A model's configuration may name a tokenizer that runs remote code, which must be refused. Models
@@ -65,6 +62,15 @@ class Towers:
                 setattr(module, name, made.setdefault(old, new))
             for name, buffer in list(module.named_buffers(recurse=False)):
                 setattr(module, name, buffer.to(self._device))
+
+
+def build_without_weights(name: str) -> tuple[Any, Any]:
+    """Build the model of a `local-dir:` name on the meta device, and return it with its image transform."""
+    with explain_lfs_pointers(Path(name.removeprefix("local-dir:"))), _without_weights():
+        model, _, prepare = open_clip.create_model_and_transforms(
+            name, load_weights=False, pretrained_text=False, device=None
+        )
+    return model, prepare
 
 
 @contextmanager

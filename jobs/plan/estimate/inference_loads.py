@@ -22,6 +22,7 @@ from nextscale.jobs.generate.replay.settings import ReplaySettings
 from nextscale.jobs.plan.estimate import activations
 from nextscale.jobs.plan.estimate.activations import Learner, tokenizer_inference_bytes
 from nextscale.jobs.plan.estimate.loads import Load, Need, Setup, largest_schedule
+from nextscale.jobs.plan.estimate.reward_memory import estimate_reward_bytes
 from nextscale.jobs.plan.estimate.training_memory import count_transformer_parameters
 from nextscale.jobs.reinforce.settings import COMPARED_AT_ONCE, CompareSettings
 from nextscale.jobs.tokenize.diffusion.settings import DiffusionEvaluationSettings, Refinement
@@ -46,7 +47,7 @@ _MEASURED_IMAGES, _MEASURED_TOKENS, _REPLAYED_TOKENS = 16, 2**14, 2**13
 In order: the images and the tokens per batch of the job `metrics`, and the tokens per batch of `replay`.
 """
 _JUDGES_BYTES = 2 * GIB
-"""The assumed GPU memory of the default scoring models of `metrics`."""
+"""The assumed GPU memory of the default scoring models of `metrics`, and of a judge of unknown size."""
 
 
 def inference_loads(setup: Setup, key: str, settings: BaseModel) -> Iterator[Load]:
@@ -121,13 +122,15 @@ def _generation_with_judges(
 ) -> Load:
     if isinstance(settings, OverviewSettings):  # It generates one image at a time, and has no judge.
         return _generation(setup, settings.level, 1, settings.sampling, None)
+    judges: float = _JUDGES_BYTES
     if isinstance(settings, CompareSettings):
         level, images = settings.training.level, min(COMPARED_AT_ONCE, settings.samples)
+        judges = estimate_reward_bytes(setup.recipe, settings.training, unknown=_JUDGES_BYTES)
     else:
         level = settings.level
         images = min(_MEASURED_IMAGES, _MEASURED_TOKENS // largest_schedule(level).tokens)
     refinement = getattr(settings, "refinement", None)
-    return _generation(setup, level, images, settings.sampling, refinement, more=_JUDGES_BYTES)
+    return _generation(setup, level, images, settings.sampling, refinement, more=judges)
 
 
 def _generation(

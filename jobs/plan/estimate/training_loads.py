@@ -19,27 +19,19 @@ from nextscale.jobs.plan.estimate.inference_loads import (
 from nextscale.jobs.plan.estimate.loads import Changes, Load, Need, Setup, halves, largest_schedule
 from nextscale.jobs.plan.estimate.network_sizes import known_backbone
 from nextscale.jobs.plan.estimate.networks import semantic_step
+from nextscale.jobs.plan.estimate.reward_memory import estimate_reward_bytes
 from nextscale.jobs.plan.estimate.training_memory import (
     TokenizerTraining,
     TransformerTraining,
     count_transformer_parameters,
 )
-from nextscale.jobs.reinforce.settings import (
-    Reinforcement,
-    ReinforceSettings,
-    SceneEdits,
-    _rewards_with_networks,
-)
+from nextscale.jobs.reinforce.settings import Reinforcement, ReinforceSettings, SceneEdits
 from nextscale.jobs.tokenize.diffusion.settings import DiffusionSettings, DiffusionStage
 from nextscale.jobs.tokenize.semantic.settings import SemanticEncoder, SemanticSettings
 from nextscale.jobs.tokenize.tokenizer.settings import TokenizerSettings, TokenizerShared
 from nextscale.jobs.train.optimizer_settings import OPTIMIZERS
 from nextscale.jobs.train.run import PADDED_TO
 from nextscale.jobs.train.settings import Lora, Stage, TrainSettings
-from nextscale.model.memory import GIB
-
-_REWARD_BYTES = 5 * GIB
-"""The assumed GPU memory of one reward's networks, such as both towers of SigLIP2-SO400M in fp32."""
 
 
 def training_loads(setup: Setup, settings: BaseModel) -> Iterator[Load]:
@@ -113,6 +105,7 @@ def _reinforcement_load(setup: Setup, settings: ReinforceSettings) -> Load:
     context = PROMPT_TOKENS + schedule.tokens * isinstance(own.prompts, SceneEdits)
     workers, scored = setup.workers(own.workers), sum(schedule.lengths[: own.scales])
     size = setup.dtype.itemsize
+    rewards = 0 if own.rollout_actors else estimate_reward_bytes(setup.recipe, settings)
 
     def need(section: Reinforcement) -> Need:
         images = min(section.pictures_per_batch, section.pictures_per_prompt)
@@ -137,7 +130,7 @@ def _reinforcement_load(setup: Setup, settings: ReinforceSettings) -> Load:
             peak = max(
                 peak, training.state + image_generation_bytes(setup, schedule, section.sampling, images)
             )
-            peak += _REWARD_BYTES * len(_rewards_with_networks(section, setup.recipe.inference))
+            peak += rewards
         reference = size * weights.whole * bool(section.kl_weight and not rank)
         each, first = training.host
         snapshots = size * weights.learning * (section.lag + 1) * bool(section.lag or section.rollout_actors)
