@@ -33,7 +33,7 @@ _HYPERPARAMETERS: dict[str, tuple[Any, str]] = {
     "steps": (WHOLE_NUMBER, "Optimizer steps."),
     "mixture": ({str: NUMBER}, "The relative share of tokens of each family."),
     "lora_rank": (WHOLE_NUMBER, "Train a LoRA of this rank; 0: all weights."),
-    "start_from": (str, "A model or checkpoint, such as `finetune/4f0c2a19@best`; empty: the default."),
+    "start_from": (str, "A model or checkpoint, such as `STAGE/4f0c2a19@best`; empty: the default."),
 }
 """The type and description of each hyperparameter that the launchpad accepts.
 

@@ -144,7 +144,7 @@ def run(
     - `nextscale run --recipe my.yaml --select group:curation_t2i --home s3://bucket/project`
     - `nextscale run ./holiday --recipe photos --set stages.pretrain.steps=500`
     - `nextscale run --recipe demo --set stages.sft.learning_rate=1e-4 --name low-rate`
-    - `nextscale run --unset stages.pretrain.steps`: go back to the steps of the recipe or its fit
+    - `nextscale run --unset stages.STAGE.steps`: go back to the steps of the recipe or its fit
     - `nextscale run --rebuild training/sft+`: after an upgrade, train this stage with the corrected code
     - `nextscale run --rebuild 'tokenizer/*'`: fit the frozen tokenizer to the current data, and retrain
     """
