@@ -35,6 +35,7 @@ from nextscale.assets.execution.before_training import (
     with_previews,
 )
 from nextscale.assets.execution.canceling import mark_canceling
+from nextscale.assets.execution.cpu_fallback import apply_fallback, fall_back_to_cpus
 from nextscale.assets.execution.early_drops import find_awaited_output
 from nextscale.assets.execution.gpu_setup import check_gpu_setup_of, check_gpu_use_of
 from nextscale.assets.execution.memory_check import check_gpus_of, fit_spec_to_gpus
@@ -77,7 +78,7 @@ from nextscale.assets.stage_result import StageResult
 from nextscale.infra.config.settings import dagster_home
 from nextscale.infra.errors import StoppedError, UserError
 from nextscale.infra.files import storage
-from nextscale.infra.job import Job, JobSpec
+from nextscale.infra.job import Job, JobSpec, Resources
 from nextscale.infra.launching.launch import submission_id
 from nextscale.infra.launching.on_worker import run_on_worker
 from nextscale.infra.outputs.manifest import Manifest, digest, find_manifest
@@ -102,6 +103,9 @@ _KINDS = {"packing": ["packs"], "cards": ["data-card"], "training": ["model"]}
 They tell these assets apart. The graph shows only the last part of a key, which is the training stage's name
 in all three groups.
 """
+
+_WARNED_RUNS: set[str] = set()
+"""The ids of the Dagster runs whose log this process has told that they use only CPUs."""
 
 
 def build_assets(project: Project) -> list[dg.AssetsDefinition | dg.AssetSpec]:
@@ -335,14 +339,28 @@ def _build_output(
     report = DagsterReporter(context, watch, observes=is_own)
     refuse_repeat(project, place)
     project.launcher.require_ready(project.home, bool(asset.resources.gpus))
-    if asset.is_training and not project.models_checked:
-        _check_remaining_steps(asset, project, context, report)
-    job, spec = _prepare_job(place, project, context, report)
-    retire_legacy_outputs(project, asset.key)
-    context.log.info(f"{describe(asset.key, place.partition)} into {place.folder}")
-    launch = run_on_worker if decides_on_worker(place, project) else project.launcher.run
-    with _take_turn_with_gpus(asset, project, context.instance, report.log):
-        return _launch_job(partial(launch, job), spec, project, context.instance, report)
+    resources = _list_resources_of_run(project, context)
+    with fall_back_to_cpus(project.recipe, resources, partial(_warn_once, context)):
+        if asset.is_training and not project.models_checked:
+            _check_remaining_steps(asset, project, context, report)
+        job, spec = _prepare_job(place, project, context, report)
+        retire_legacy_outputs(project, asset.key)
+        context.log.info(f"{describe(asset.key, place.partition)} into {place.folder}")
+        launch = run_on_worker if decides_on_worker(place, project) else project.launcher.run
+        with _take_turn_with_gpus(asset, project, context.instance, report.log):
+            return _launch_job(partial(launch, job), apply_fallback(spec), project, context.instance, report)
+
+
+def _list_resources_of_run(project: Project, context: dg.AssetExecutionContext) -> Iterator[Resources]:
+    """Yield the resources of all steps of a Dagster run, which share the Ray that the first step starts."""
+    keys = context.job_def.asset_layer.selected_asset_keys
+    yield from (one.resources for one in job_assets(project.recipe) if project.namespace.key(one.key) in keys)
+
+
+def _warn_once(context: dg.AssetExecutionContext, line: str) -> None:
+    if context.run.run_id not in _WARNED_RUNS:
+        _WARNED_RUNS.add(context.run.run_id)
+        context.log.warning(line)
 
 
 def _take_turn_with_gpus(

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from nextscale.assets.execution.cpu_fallback import has_fallen_back
 from nextscale.infra.hardware.gpu_presence import may_have_gpu
 from nextscale.infra.hardware.precision import SLOW_BF16, advise_fp32, cpu_has_bf16
 from nextscale.jobs.common.recipe import Recipe
@@ -19,7 +20,7 @@ def check_cpu_precision(recipe: Recipe) -> list[str]:
         what = (
             "bf16 is far slower than fp32 on any node that has neither a GPU nor a CPU with bf16 instructions"
         )
-    elif cpu_has_bf16() or (recipe.device == "auto" and may_have_gpu()):
+    elif cpu_has_bf16() or (recipe.device == "auto" and may_have_gpu() and not has_fallen_back()):
         return []
     else:
         what = SLOW_BF16

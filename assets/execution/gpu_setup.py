@@ -6,6 +6,7 @@ import socket
 from collections.abc import Sequence
 from contextlib import suppress
 
+from nextscale.assets.execution.cpu_fallback import has_fallen_back
 from nextscale.assets.execution.memory_check import machines_of
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
@@ -21,7 +22,7 @@ def check_gpu_use_of(project: Project, assets: Sequence[JobAsset]) -> list[str]:
     """Return warnings about the settings with which the assets leave GPUs or workers without work."""
     keys, gpus = {asset.key for asset in assets if asset.is_training or asset.group == "tokens"}, 0
     with suppress(UserError):  # A broken driver must not stop a run that needs no GPU.
-        gpus = project.launcher.count_gpus(project.home) if keys else 0
+        gpus = project.launcher.count_gpus(project.home) if keys and not has_fallen_back() else 0
     return describe_gpu_use(project.recipe, keys, gpus)
 
 

@@ -6,6 +6,7 @@ import shutil
 from collections.abc import Sequence
 from typing import Any
 
+from nextscale.assets.execution.cpu_fallback import has_fallen_back
 from nextscale.assets.execution.model_check import settings_of
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
@@ -67,7 +68,10 @@ def fit_spec_to_gpus(project: Project, asset: JobAsset, spec: JobSpec[Any], repo
 def machines_of(project: Project) -> list[Machine]:
     """Return the hardware descriptions of the machines that run the project's jobs.
 
-    The list is empty for a single machine without a GPU, because the query takes seconds.
+    The list is empty for a single machine without a GPU, because the query takes seconds. It is also empty
+    if the run has fallen back to CPUs.
     """
+    if has_fallen_back():
+        return []
     is_worth_asking = project.recipe.runs_on_cluster or may_have_gpu() or shutil.which("nvidia-smi")
     return project.launcher.machines(project.home) if is_worth_asking else []

@@ -23,6 +23,7 @@ from nextscale.assets.checks.kept_records import (
     is_needed,
 )
 from nextscale.assets.execution.build import _build_assets
+from nextscale.assets.execution.cpu_fallback import fall_back_to_cpus
 from nextscale.assets.execution.dagster_internals import without_compute_logs
 from nextscale.assets.execution.request_limits import find_services
 from nextscale.assets.execution.run_slots import count_run_slots, is_concurrent, runs_beside_others
@@ -149,10 +150,19 @@ class ReadyRuns:
         if self._is_concurrent:  # Steps that overlap cannot each save and restore the state of the process.
             self._contexts.enter_context(project.around_step())
             project = replace(project, around_step=nullcontext)
+        resources = (one.resources for one in self._assets)
+        self._contexts.enter_context(fall_back_to_cpus(project.recipe, resources, self._warn))
         self._contexts.callback(_release_models)
         return dg.Definitions(
             _build_assets(project, select(self._everything, self._selection, upstream=True))
         )
+
+    def _warn(self, line: str) -> None:
+        """Write a line to the log of the run that has started these runs, or else to the terminal."""
+        if self._parent:
+            self._instance.report_engine_event(line, self._parent)
+        else:
+            print(line, file=sys.stderr, flush=True)
 
     @cached_property
     def _slots(self) -> int:

@@ -26,6 +26,7 @@ from nextscale.infra.hardware.gpu_setup import (
     triton_problems,
 )
 from nextscale.infra.hardware.nccl import Transport, nccl_transport
+from nextscale.infra.hardware.out_of_memory import is_check_off
 
 T = TypeVar("T")
 
@@ -111,6 +112,27 @@ def old_gpu_problem(gpus: Sequence[Gpu]) -> SetupProblem | None:
             fix = "Use a T4 or a newer GPU, exclude this one with CUDA_VISIBLE_DEVICES, or set `device: cpu`"
             return SetupProblem(what=what.format(gpu.name, *gpu.capability, *_OLDEST_COMPILED), fix=fix)
     return None
+
+
+def find_local_gpu_problems(compiles: bool = True) -> list[SetupProblem]:
+    """Return the reasons why `device: auto` must not use this machine's GPUs, without initialising CUDA.
+
+    The list is empty if the GPUs work, if there are none, or if NEXTSCALE_MEMORY_CHECK is off.
+
+    Args:
+        compiles: whether the GPUs must also run Triton's kernels, as the transformer's training does.
+    """
+    if is_check_off():
+        return []
+    try:
+        gpus = local_gpus()
+    except UserError as error:
+        return [SetupProblem(what=f"on this machine, {error.what}", fix=error.fix)]
+    if compiles and (old := old_gpu_problem(gpus)):
+        return [old]  # No other build of torch and no compiler would help.
+    problem = gpu_problem(gpus)
+    missing = triton_problems().values() if compiles and (gpus or problem) else ()
+    return list(filter(None, [problem, *missing]))
 
 
 def read_memory_gib() -> float:

@@ -44,12 +44,17 @@ def is_out_of_memory(error: BaseException | None) -> bool:
     return False
 
 
+def is_check_off() -> bool:
+    """Return whether NEXTSCALE_MEMORY_CHECK=off asks to try the GPUs despite predicted problems."""
+    return os.environ.get(CHECK_VARIABLE, "").lower() in ("off", "0", "false")
+
+
 def raise_unless_check_is_off(problem: UserError) -> None:
     """Raise `problem` as a `UserError`, unless the user has set NEXTSCALE_MEMORY_CHECK=off to try anyway.
 
     Use this for problems that a check only predicts, such as too little memory or a faulty GPU setup.
     """
-    if os.environ.get(CHECK_VARIABLE, "").lower() not in ("off", "0", "false"):
+    if not is_check_off():
         fix = f"{problem.fix}. To try anyway, set {CHECK_VARIABLE}=off"
         raise UserError(problem.what, problem.where, fix)
 

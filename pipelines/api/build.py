@@ -4,12 +4,13 @@ from __future__ import annotations
 
 import sys
 from collections.abc import Mapping, Sequence
-from contextlib import ExitStack, suppress
+from contextlib import AbstractContextManager, ExitStack, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from typing import Literal
 
 from nextscale.assets.execution.cpu_check import check_cpu_precision
+from nextscale.assets.execution.cpu_fallback import fall_back_to_cpus
 from nextscale.assets.execution.gpu_setup import check_gpu_setup_of, check_gpu_use_of
 from nextscale.assets.execution.memory_check import check_gpus_of
 from nextscale.assets.execution.model_check import check_models_of
@@ -69,6 +70,8 @@ class SharedData:
     """
     adopts: Adoption = "at_start"
     """The moment at which the command's recipe becomes the home's."""
+    printed: set[str] = field(default_factory=set)
+    """The warnings about this machine that earlier runs have printed, and that later runs do not repeat."""
 
 
 @dataclass(frozen=True, repr=False)
@@ -125,7 +128,7 @@ def build(
     shared = replace(data or SharedData(), adopts=adopts)
     if not others:
         return _build(workspace, select, rebuild, shared, label=label)
-    _check_variants(workspace, others, select)
+    _check_variants(workspace, others, select, shared)
     print(f"run 1 of {len(others) + 1}: {first.title}", file=sys.stderr, flush=True)
     made = _build(workspace, select, rebuild, shared, label=label)
     warnings, broken, failed = list(made.warnings), list(made.broken), []
@@ -179,14 +182,31 @@ def build_experiment(
         record_finished_outputs(resume(workspace.home), workspace.recipe)
 
 
-def _check_variants(workspace: Workspace, runs: Sequence[Run], select: str | None) -> None:
+def _check_variants(
+    workspace: Workspace, runs: Sequence[Run], select: str | None, shared: SharedData
+) -> None:
     """Check the models and GPUs that the variants' unfinished assets need, before the baseline trains."""
     for recipe in {run.variant: run.recipe for run in runs if run.variant != BASELINE}.values():
         if terms := _keep_matching_terms(recipe, select or "*"):
             variant = Workspace(workspace.home, recipe)
             done = {place.asset.key for place in variant.places() if place.manifest}
             chosen = selected(job_assets(recipe), terms, upstream=True)
-            _check_needs(variant.project(), [one for one in chosen if one.key not in done])
+            left = [one for one in chosen if one.key not in done]
+            with _fall_back_to_cpus(recipe, left, shared):
+                _check_needs(variant.project(), left)
+
+
+def _fall_back_to_cpus(
+    recipe: Recipe, assets: Sequence[JobAsset], shared: SharedData
+) -> AbstractContextManager[None]:
+    """Return a context that keeps the assets off GPUs that cannot train, with one warning per command."""
+
+    def warn(line: str) -> None:
+        if line not in shared.printed:
+            shared.printed.add(line)
+            print(line, file=sys.stderr, flush=True)
+
+    return fall_back_to_cpus(recipe, (asset.resources for asset in assets), warn)
 
 
 def _check_needs(project: Project, assets: Sequence[JobAsset]) -> None:
@@ -256,6 +276,7 @@ def _build(
         view.position.expect(total, ((one.asset, one.partition) for one in pending))
         left = {one.asset for one in pending}
         to_make = [one for one in chosen if one.key in left]
+        running.enter_context(_fall_back_to_cpus(project.recipe, to_make, shared))
         _start_lone_worker(project, to_make, drops)
         _check_needs(project, to_make)
         # The recipe is stored only now, because one that cannot even start must not replace the home's.

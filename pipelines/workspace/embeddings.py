@@ -18,6 +18,7 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from nextscale.assets.execution.cpu_fallback import run_with_fallback
 from nextscale.assets.home.locate import Place
 from nextscale.assets.home.project import Project
 from nextscale.infra.errors import UserError
@@ -159,7 +160,7 @@ def compute_embeddings(project: Project, places: Iterable[Place], family: str, r
             resources=Resources(workers=inference.workers, gpus=inference.gpus),
             inference=inference,
         )
-        project.launcher.run(_JOB, spec, report)
+        run_with_fallback(project, _JOB, spec, report)
         for earlier in spec.earlier:
             storage.remove(earlier)
 

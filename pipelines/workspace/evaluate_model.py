@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator
 
 from nextscale.assets.execution.build import spec_of
+from nextscale.assets.execution.cpu_fallback import run_with_fallback
 from nextscale.assets.execution.plugin_check import require_trusted_plugins
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.history.origins import record, remember
@@ -59,8 +60,7 @@ def evaluate_model(model: StoredModel, watch: Watch, benchmarks: bool) -> Iterat
             pin(home, settings)
             require_trusted_plugins(project, settings)
             record(project, place, revisions(home, settings))
-            manifest = project.launcher.run(
-                asset.job, archive_plugins(home, spec_of(place, project)), watch(asset.key, None)
-            )
+            spec = archive_plugins(home, spec_of(place, project))
+            manifest = run_with_fallback(project, asset.job, spec, watch(asset.key, None))
         folders[asset.key] = [place.folder]
         yield StageResult(asset.key, None, manifest.counts, 0.0, place.manifest is not None, place.folder)

@@ -8,7 +8,7 @@ from typing import Literal
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.hardware.gpu_presence import may_have_gpu
-from nextscale.infra.hardware.machines import count_cores
+from nextscale.infra.hardware.machines import count_cores, find_local_gpu_problems
 from nextscale.infra.hardware.precision import cpu_has_bf16
 from nextscale.jobs.common.recipe import Recipe
 
@@ -36,6 +36,8 @@ class Machines:
 def find_machines(recipe: Recipe, has_gpu: bool | None = None, gpus: int | None = None) -> Machines:
     """Describe the machines that will run a recipe. An unreachable cluster raises no error.
 
+    With `device: auto`, this machine counts as one without GPUs if its GPUs cannot train.
+
     Args:
         has_gpu: whether imagined machines have a GPU. If it is given, no cluster is asked.
         gpus: the number of GPUs of the imagined machines. Default: this machine's, and at least one.
@@ -47,7 +49,9 @@ def find_machines(recipe: Recipe, has_gpu: bool | None = None, gpus: int | None 
             return Machines(
                 None if recipe.device == "auto" else recipe.device, is_cluster=True, problem=error
             )
-    if recipe.device == "cpu" or has_gpu is False:
+    is_automatic = recipe.device == "auto" and not (has_gpu or gpus)
+    # The problems are found first, because counting starts CUDA, after which the GPUs cannot be hidden.
+    if recipe.device == "cpu" or has_gpu is False or (is_automatic and find_local_gpu_problems()):
         gpus = 0
     else:
         gpus = gpus or _count_local_gpus() or int(bool(has_gpu))

@@ -7,26 +7,41 @@ import subprocess
 import sysconfig
 from types import SimpleNamespace
 
+import dagster as dg
 import pytest
 import torch
+from tests.pretend_gpu_machine import pretend_gpu_machine, write_photos_inputs
 from typer.testing import CliRunner
 
+import nextscale
+from nextscale.assets.execution.build import build_assets
 from nextscale.assets.execution.gpu_setup import check_gpu_setup_of
+from nextscale.assets.execution.sources import report_drops
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.project import Project
+from nextscale.assets.planner.plan import materialize_stale
 from nextscale.infra.errors import UserError
 from nextscale.infra.hardware import gpu_setup, machines
 from nextscale.infra.hardware.machines import Gpu, Machine
-from nextscale.infra.launching.launch import RayJobsLauncher
+from nextscale.infra.launching.launch import InProcessLauncher, RayJobsLauncher
 from nextscale.pipelines.api.build import build
 from nextscale.pipelines.cli.main import app
 from nextscale.pipelines.workspace.drafting import draft
+from nextscale.pipelines.workspace.fit import draft_with_fit
 
 CARD = Gpu(name="RTX 4090", gib=24, capability=(8, 9))
 PASCAL = Gpu(name="GTX 1080", gib=8, capability=(6, 1), has_kernels=False)
 P100 = Gpu(name="Tesla P100", gib=16, capability=(6, 0))
 T4 = Gpu(name="Tesla T4", gib=14.6, capability=(7, 5))
 AUTO = ("device=auto", "tokens.device=cpu")
+ON_CPUS = "this run uses only CPUs"
+FAULTS = [
+    ({"gpus": [P100], "cuda": "12.6"}, "compute capability 6.0"),
+    ({"gpus": [CARD.model_copy(update={"has_kernels": False})]}, "no kernels"),
+    ({"gcc": None}, "C compiler"),
+    ({"headers": False}, "Python.h"),
+    ({"gpus": [], "driver": "550.1"}, "driver 550 is too old"),
+]
 
 
 @pytest.fixture
@@ -134,6 +149,95 @@ def test_a_run_names_all_faults_before_it_makes_anything(machine, tmp_path):
     with pytest.raises(UserError, match=r"too old.*C compiler.*Python\.h"):
         build(draft(str(tmp_path), "folder", ["device=cuda", "sources.t2i={kind: scenes, count: 4}"]))
     assert not (tmp_path / "curated").exists()
+
+
+@pytest.fixture
+def first_job(monkeypatch):
+    """Stop a run at its first job, and record which GPUs the processes that the job starts would see."""
+    seen = []
+
+    def stop(*_):
+        seen.append(os.environ.get("CUDA_VISIBLE_DEVICES", "all"))
+        raise UserError("the first job has started", "test", "Go on")
+
+    monkeypatch.setattr(InProcessLauncher, "run", stop)
+    monkeypatch.setattr("nextscale.jobs.common.runtime.units._start_ahead", lambda _: None)
+    return seen
+
+
+@pytest.mark.integration
+def test_the_demo_leaves_an_old_gpu_alone_unless_the_user_insists(
+    machine, first_job, tmp_path, capfd, monkeypatch
+):
+    def start(*settings, error="the first job has started"):
+        with pytest.raises(UserError, match=error):
+            nextscale.Project("demo", tmp_path / "home", list(settings)).build()
+        return [line for line in capfd.readouterr().err.splitlines() if "GPU" in line or "CPUs" in line]
+
+    machine(gpus=[PASCAL])
+    [line] = start()
+    assert all(part in line for part in (ON_CPUS, "GTX 1080", "Use a T4 or a newer GPU"))
+    assert set(first_job) == {""}
+    assert "CUDA_VISIBLE_DEVICES" not in os.environ
+    for key in ("device", "tokens.device"):
+        assert not start(f"{key}=cuda", error="Triton needs 7.0")
+    first_job.clear()
+    monkeypatch.setenv("NEXTSCALE_MEMORY_CHECK", "off")
+    assert ON_CPUS not in str(start())
+    assert set(first_job) == {"all"}
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(("gpu", "visible"), [(P100, ""), (CARD, "all")])
+@pytest.mark.parametrize("way", ["materialize", "bring_up_to_date"])
+def test_a_run_from_dagster_hides_only_a_gpu_that_cannot_train(
+    machine, first_job, tmp_path, capfd, gpu, visible, way
+):
+    machine(gpus=[gpu])
+    workspace = draft(
+        str(tmp_path),
+        "folder",
+        ["sources.t2i={kind: scenes, count: 4}", "curation.t2i.embedding={encoder: {kind: open_clip}}"],
+    )
+    project = workspace.project()
+    with workspace.open_instance() as instance:
+        if way == "materialize":
+            report_drops(project, instance)
+            keys = ["t2i/scored", "t2i/embedded"]  # Only the second step would use a GPU.
+            options = {"instance": instance, "partition_key": "t2i-0000", "raise_on_error": False}
+            dg.materialize(build_assets(project), selection=keys, **options)
+        else:
+            with pytest.raises(UserError, match="the first job has started"):
+                list(materialize_stale(project, instance))
+    assert set(first_job) == {visible}
+    assert capfd.readouterr().err.count(ON_CPUS) == (gpu is P100)
+
+
+@pytest.mark.parametrize(("setup", "what"), [*FAULTS, ({}, None)])
+def test_a_new_home_gets_the_fit_of_a_cpu_if_the_gpu_cannot_train(
+    machine, tmp_path, monkeypatch, setup, what
+):
+    machine(**setup)
+    monkeypatch.setattr(torch.cuda, "is_available", lambda: True)
+    recipe = draft_with_fit(str(tmp_path / "home"), "folder", [f"sources.t2i.uri={tmp_path}"]).recipe
+    assert recipe.tokens.device == ("cpu" if what else "cuda")
+    assert [what in problem.what for problem in machines.find_local_gpu_problems()] == [True] * bool(what)
+
+
+@pytest.mark.chaos
+def test_no_job_uses_an_old_gpu_that_torch_has_already_found_and_a_new_gpu_repeats_nothing(tmp_path, capfd):
+    overrides = write_photos_inputs(tmp_path, 8, 128) | {
+        "stages.pretrain.steps": 2,
+        "inference.precision": "fp32",
+    }
+    with pretend_gpu_machine(capability=(6, 1)) as jobs:
+        nextscale.Project("photos", tmp_path / "home", overrides).build().require_whole()
+    assert "training/pretrain" in jobs
+    assert not any(counts.operators for counts in jobs.values())
+    assert capfd.readouterr().err.count(ON_CPUS) == 1
+    with pretend_gpu_machine() as jobs:
+        nextscale.Project("photos", tmp_path / "home", overrides).build()
+    assert not jobs
 
 
 @pytest.mark.parametrize("named", ["/no/gcc", "gcc -O2", ""])
