@@ -1,4 +1,7 @@
-"""Make a call that hangs time out quickly, while healthy calls keep a generous time limit."""
+"""Make a call that hangs time out quickly, while healthy calls keep a generous time limit.
+
+`ManualClock` lets a test decide how much time passes for code that follows the clock.
+"""
 
 import asyncio
 import time
@@ -24,6 +27,14 @@ def skip_time_when_plugins_hang(monkeypatch, folder):
         return now
 
     monkeypatch.setattr(host, "time", SimpleNamespace(monotonic=monotonic, sleep=time.sleep))
+
+
+class ManualClock:
+    """Replaces `time.monotonic` for one module. Time passes only when the test adds to `now`."""
+
+    def __init__(self, monkeypatch, module):
+        self.now = 0.0
+        monkeypatch.setattr(module, "time", SimpleNamespace(monotonic=lambda: self.now))
 
 
 def replace_in_asyncio(monkeypatch, module, **replacements):

@@ -17,6 +17,7 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.manifest import Output, read_table
 from nextscale.jobs.common.fingerprints.pins import apply_pins
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.corrections.settings import CORRECTED_IMAGES
 from nextscale.jobs.evaluate.settings import CAPTIONS
 from nextscale.jobs.tokenize.tokenizer.settings import Level
@@ -42,15 +43,23 @@ def sample_captioned_folders(locator: Locator, drops: Drops) -> list[str]:
 
 
 def with_previews(spec: JobSpec[Any], locator: Locator, captioned: list[str]) -> JobSpec[Any]:
-    """Return a training's spec with settings for preview images, if the recipe evaluates its stage."""
-    recipe, stage = locator.project.recipe, spec.settings.stage_name
-    prompts = recipe.evaluation.prompts
-    if stage not in recipe.evaluation.stages or not prompts or (prompts == "captions" and not captioned):
+    """Return a training's spec with settings for preview images, if its stage has prompts to sample.
+
+    A stage that the recipe evaluates samples at every checkpoint. Any other stage samples only by the clock,
+    and only if it trains on text-to-image data.
+    """
+    recipe, name = locator.project.recipe, spec.settings.stage_name
+    stage, evaluation = recipe.stages[name], recipe.evaluation
+    is_evaluated, levels = name in evaluation.stages, stage.levels_of(BASE_FAMILY)
+    if not evaluation.stages and evaluation.prompts == "scenes":  # The default prompts may not suit the data.
+        evaluation = evaluation.model_copy(update={"prompts": "captions"})
+    has_prompts = bool(captioned if evaluation.prompts == "captions" else evaluation.prompts)
+    if not (has_prompts and (is_evaluated or levels)):
         return spec
-    level = recipe.levels[recipe.stages[stage].level]
     previews = Previews(
-        evaluation=recipe.evaluation,
-        level=level,
+        evaluation=evaluation,
+        level=recipe.levels[stage.level if is_evaluated or stage.level in levels else levels[0]],
+        at_checkpoints=is_evaluated,
         seed=recipe.seed,
         captioned=captioned,
         small_decoder=apply_pins(locator.project.home, recipe.tokenizer).small_decoder,
@@ -61,8 +70,8 @@ def with_previews(spec: JobSpec[Any], locator: Locator, captioned: list[str]) ->
 def describe_data(place: Place, locator: Locator, captioned: list[str]) -> Iterator[str]:
     """Yield log lines that describe a training stage's data.
 
-    They give the number of documents and their readings or epochs, the token mixture, the paths of the contact sheets, and the
-    number of heavily cropped images.
+    They give the number of documents and their readings or epochs, the token mixture, and the number of
+    heavily cropped images. A stage that reads some data for the first time also names one contact sheet.
     """
     recipe, name = locator.project.recipe, place.asset.key.removeprefix("training/")
     stage, packs = recipe.stages[name], locator.place(f"packs/{name}")
@@ -77,11 +86,26 @@ def describe_data(place: Place, locator: Locator, captioned: list[str]) -> Itera
         yield from (data, *readings.lines, *(f"warning: {line}" for line in readings.warnings))
     else:
         yield f"{data}; {passes:,.1f} epochs"
-    for key, folders in packs.upstream.items():
-        if folders and (sheet := Output(folders[0]).pictures().get("decoded_back")):
-            yield f"{key.removeprefix('tokens/')} as the model will see it: {sheet}"
+    yield from _name_contact_sheet(recipe, name, packs)
     if captioned and "tokens/t2i" in packs.upstream:
         yield from _describe_cropping(captioned[0], stage.level, recipe.levels[stage.level])
+
+
+def _name_contact_sheet(recipe: Recipe, name: str, packs: Place) -> Iterator[str]:
+    """Yield a line with the contact sheet of the first family that no earlier stage read at its level."""
+    stages = list(recipe.stages.values())
+    *earlier, own = stages[: list(recipe.stages).index(name) + 1]
+    seen = {(one.family, one.level) for stage in earlier for one in stage.portions.values()}
+    new = {one.family for one in own.portions.values() if (one.family, one.level) not in seen}
+    sheets = [
+        (family, sheet)
+        for key, folders in packs.upstream.items()
+        if folders and (family := key.removeprefix("tokens/")) in new
+        if (sheet := Output(folders[0]).pictures().get("decoded_back"))
+    ]
+    if sheets:
+        others = " (the web UI shows the other families)" if len(sheets) > 1 else ""
+        yield f"{sheets[0][0]} as the model will see it: {sheets[0][1]}{others}"
 
 
 def _describe_cropping(captioned: str, name: str, level: Level) -> Iterator[str]:

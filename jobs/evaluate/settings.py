@@ -78,7 +78,8 @@ class Evaluation(Section):
     stages: list[str] = Field(default_factory=list)
     """The stages after which images are generated from the prompts; `rl` is the GRPO training.
 
-    The listed stages, except `rl`, also sample four of the prompts at every checkpoint.
+    The listed stages, except `rl`, also sample four of the prompts at every checkpoint. Listed or not, a
+    stage of more than four minutes samples them by the clock, unless `prompts` is empty.
     """
     prompts: Prompts = "scenes"
     """The prompts to generate images from.

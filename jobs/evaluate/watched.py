@@ -1,4 +1,4 @@
-"""Run a training stage, and generate preview images from a few of the fixed prompts at every checkpoint."""
+"""Run a training stage, and generate preview images from a few of the fixed prompts while it trains."""
 
 from __future__ import annotations
 
@@ -10,11 +10,6 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.manifest import Manifest
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.models.load import load_text, load_tokenizer
-from nextscale.jobs.common.models.small_decoder import load_small_decoder
-from nextscale.jobs.evaluate.run import build_cases
-from nextscale.jobs.generate.device import choose_runner, tokenizer_dtype
-from nextscale.jobs.generate.generator import Generator, sample_seeds
-from nextscale.jobs.generate.output_files import png_bytes
 from nextscale.jobs.train import run as stage
 from nextscale.jobs.train.settings import Previews, TrainSettings
 from nextscale.model.scales import nearest
@@ -24,7 +19,7 @@ PROMPTS = 4
 
 
 def run(spec: JobSpec[TrainSettings], report: Reporter) -> Manifest:
-    """Train a stage with `jobs.train.run`, generating previews at each checkpoint if they are configured."""
+    """Train a stage with `jobs.train.run`, generating previews on the way if they are configured."""
     previews, text = spec.settings.previews, spec.settings.model.text_tokenizer
     sampler = (
         _Sampler(previews, spec.inputs["tokenizer/joint"][0], text, spec.inference) if previews else None
@@ -45,6 +40,13 @@ class _Sampler:
     inference: Inference
 
     def __call__(self, model: NextScaleTransformer) -> dict[str, bytes]:
+        # Every worker imports this module, but a short stage never samples.
+        from nextscale.jobs.common.models.small_decoder import load_small_decoder
+        from nextscale.jobs.evaluate.run import build_cases
+        from nextscale.jobs.generate.device import choose_runner, tokenizer_dtype
+        from nextscale.jobs.generate.generator import Generator, sample_seeds
+        from nextscale.jobs.generate.output_files import png_bytes
+
         previews, weight = self.previews, model.lm_head.weight
         runner = choose_runner(weight.device, weight.dtype, self.inference)
         tokenizer = load_tokenizer(self.tokenizer, weight.device, tokenizer_dtype(weight.dtype))
@@ -63,7 +65,7 @@ class _Sampler:
         )
         cases = build_cases(previews.evaluation.prompts, previews.seed, previews.captioned)
         samples = {}
-        for case in cases[:: math.ceil(len(cases) / PROMPTS)]:
+        for case in cases[:: math.ceil(len(cases) / PROMPTS) or 1]:
             seeds = sample_seeds(previews.seed, case.prompt, 1)
             (image,) = generator.sample(case.prompt, seeds, previews.evaluation.sampling)
             samples[case.prompt] = png_bytes(image, {"prompt": case.prompt, "seed": seeds[0]})

@@ -2,7 +2,8 @@
 
 Ray Train runs the workers, and DeepSpeed shards the optimizer state. Read `run.py` first: it is the job that
 trains one stage. `loop.py` is the shared loop, `harness.py` starts and restarts its workers, `engine.py`
-updates the weights, and `checkpoints.py` saves and restores them.
+updates the weights, and `checkpoints.py` saves and restores them. `held_out_watch.py` warns if a family's
+held-out loss rises, and `sample_schedule.py` generates the sample images.
 
 Terms:
 

@@ -116,6 +116,10 @@ class Checkpoints:
         self.keeps, self._earlier_histories = keeps, earlier_histories
         self.has_earlier_history = False
         """Whether the loaded checkpoint has one of the `earlier_histories`, because older code wrote it."""
+        self.loaded_run: str | None = None
+        """The folder of the run whose checkpoint `load_newest` has loaded, which may be a sibling run."""
+        self.protected: Collection[int] = ()
+        """The steps whose checkpoints are not removed. Unlike `keeps`, this makes no checkpoint due."""
         self._writer = ThreadPoolExecutor(1, "checkpoints")
         self._writing: Future[None] | None = None
 
@@ -123,7 +127,7 @@ class Checkpoints:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._wait()
+        self.wait()
 
     def save(
         self, step: int, tensors: Iterable[NamedTensor], metrics: pa.Table, interim: bool = False
@@ -140,7 +144,7 @@ class Checkpoints:
             interim: whether the checkpoint is temporary. It then displaces no other checkpoint, and is
                 removed when the next regular one is written.
         """
-        self._wait()
+        self.wait()
         world, version, mine = self._world, FORMAT, list[NamedTensor]()
         for number, (name, tensor) in enumerate(tensors):
             if isinstance(tensor, TensorShard):
@@ -157,7 +161,7 @@ class Checkpoints:
 
         None of these checkpoints is removed until the next one is saved.
         """
-        self._wait()
+        self.wait()
         return finished_steps(self._output)
 
     def latest_other(self) -> str | None:
@@ -192,6 +196,7 @@ class Checkpoints:
                 if not own:
                     self._world.log(f"continuing from step {place.step} of {place.run}, identical so far")
                 self._keep_earlier_history(place)
+                self.loaded_run = place.run
                 return saved
             if own and self._world.rank == 0 and _remove(place.folder):
                 self._log_removal(place.step)
@@ -279,7 +284,7 @@ class Checkpoints:
             raise
 
     def _remove_old(self, last: int, metrics: pa.Table) -> None:
-        """Remove all checkpoints except the newest ones, the best one, and those that `keeps` selects.
+        """Remove all checkpoints except the newest, the best, the `protected` and those that `keeps` selects.
 
         If the checkpoint of step `last` could not be written, only one recent checkpoint is kept, to free
         space for the next.
@@ -297,6 +302,7 @@ class Checkpoints:
         else:
             kept = set(steps[-1:])
         kept |= set(filter(self.keeps, steps))
+        kept |= {step for step in self.protected if found.get(step)}
         if JUDGED_BY in metrics.column_names:
             judged = {row["step"]: row[JUDGED_BY] for row in metrics.select(["step", JUDGED_BY]).to_pylist()}
             measured = [step for step in steps if judged.get(step) is not None]
@@ -308,7 +314,7 @@ class Checkpoints:
     def _log_removal(self, step: int) -> None:
         self._world.log(f"removed the checkpoint of step {step}: it is incomplete or damaged")
 
-    def _wait(self) -> None:
+    def wait(self) -> None:
         """Block until the checkpoint that is being written in the background is finished."""
         if self._writing is not None:
             self._writing.result()

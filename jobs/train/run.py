@@ -18,7 +18,6 @@ from torch import Tensor
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
-from nextscale.infra.hardware.freed_memory import release_freed_memory
 from nextscale.infra.hardware.gpu_setup import cpu_compiler_problem
 from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.catalogue import Counts
@@ -39,12 +38,15 @@ from nextscale.jobs.common.runtime.prefetch import load_ahead, spare_cores
 from nextscale.jobs.common.runtime.units import release_idle_workers
 from nextscale.jobs.compat.legacy_trainings import continues_first_release
 from nextscale.jobs.pack.records import FAMILIES
+from nextscale.jobs.train.base_model import base_of
 from nextscale.jobs.train.ceiling import LossCeiling
-from nextscale.jobs.train.checkpoints import KEPT, read_resumed
+from nextscale.jobs.train.checkpoints import KEPT, best_step, read_resumed
 from nextscale.jobs.train.document_losses import MOST_HELD_OUT as MOST_HELD_OUT
 from nextscale.jobs.train.document_losses import DocumentLoss, hash_document, publish_document_losses
 from nextscale.jobs.train.engine import original_linear, start_engine
+from nextscale.jobs.train.family_losses import Source
 from nextscale.jobs.train.harness import run_loop
+from nextscale.jobs.train.held_out_watch import HeldOutWatch
 from nextscale.jobs.train.loader import Batch, PackLoader, PackOrder, Slot
 from nextscale.jobs.train.loop import (
     Task,
@@ -69,19 +71,21 @@ from nextscale.jobs.train.publish import (
     to_rows,
 )
 from nextscale.jobs.train.readings import size_stage
+from nextscale.jobs.train.sample_schedule import TrainingSamples
 from nextscale.jobs.train.settings import (
     _ALL_PACKS,
     _LOSSY_FROM,
+    BEST,
     HOW_IT_RUNS,
     IN_PACKS,
     SCHEDULE,
     Stage,
     TrainSettings,
 )
-from nextscale.jobs.train.so_far import measurements, name_of, publish_samples, training_of
+from nextscale.jobs.train.so_far import measurements, name_of, training_of
 from nextscale.jobs.train.start import first_checkpoint, start_model
 from nextscale.jobs.train.tensor_shards import NamedTensor
-from nextscale.jobs.train.world import Ending, PastMetrics, Samples, SharedError, World
+from nextscale.jobs.train.world import Ending, PastMetrics, SharedError, World
 from nextscale.model.hub import PIN
 from nextscale.model.transformer.experts import load_figures
 from nextscale.model.transformer.lora import SCALE, is_lora
@@ -117,8 +121,9 @@ def run(
 ) -> Manifest:
     """Train one stage of the transformer, and return the manifest of the output.
 
-    A killed run resumes from its last checkpoint, and ends with the same weights. Before each checkpoint,
-    `sampler` is called with the model, and returns sample images as PNG bytes keyed by prompt.
+    A killed run resumes from its last checkpoint, and ends with the same weights. `sampler` is called with
+    the model, and returns sample images as PNG bytes keyed by prompt. The calls follow `SampleSchedule`, and
+    also precede each checkpoint unless the settings' `previews` turn that off.
 
     Raises:
         UserError: there are no packs, a compiler is missing, memory runs out, or the training diverges.
@@ -272,12 +277,13 @@ class _Trainer:
         )
         self.ceiling = LossCeiling(config.text_vocabulary + config.codebook_size)
         self._rows: list[Row] = []
-        self._sampler = task.sampler if world.rank == 0 else None
-        if self._sampler and zero_stage == 3:
-            world.log(
-                "no samples are generated during training, since with zero_stage 3 no worker has all weights"
+        self._watch = HeldOutWatch(task.output, world.log)
+        self._samples: TrainingSamples | None = None
+        if task.sampler and world.rank == 0:
+            at_checkpoints = task.settings.previews is None or task.settings.previews.at_checkpoints
+            self._samples = TrainingSamples(
+                task.sampler, world, task.output, stage.steps, at_checkpoints, has_weights=zero_stage != 3
             )
-            self._sampler = None
         self.checkpoints = shared_checkpoints(
             task, world, partial(learning_rate_of, stage), task.settings.keeps
         )
@@ -318,7 +324,24 @@ class _Trainer:
         if self._world.rank == 0 and (earlier := before or _read_earlier_metrics(self._stage.start_from)):
             self._world.show(PastMetrics([row | {"step": row["step"] - len(earlier)} for row in earlier]))
         self._rows = rows  # the loop appends to this list
+        if self._held_out:
+            self._start_watch(len(rows))
         return rows
+
+    def _start_watch(self, done: int) -> None:
+        """Give the watch the losses up to the restored checkpoint, or else those of the current weights."""
+        run, is_first = self.checkpoints.loaded_run, self._world.rank == 0
+        is_resumed = self._world.from_first(bool(is_first and run and self._watch.resume(run, done)))
+        if not is_resumed and done < self._stage.steps:
+            with torch.random.fork_rng(devices=[]):
+                _, losses = self._measure_held_out()
+            run = run or self._stage.locate_resumed_run(self._task.output)
+            source = self._world.on_first(
+                lambda: Source.of_training(run, [done]) if run else _find_start(self._task)
+            )
+            if is_first:
+                self._watch.observe(done, source, losses)
+        self.checkpoints.protected = self._watch.best_steps
 
     def load(self, steps: range) -> Generator[list[Batch], None, None]:
         """Yield this process's batches for each step.
@@ -330,7 +353,7 @@ class _Trainer:
         return load_ahead(self._loader.batches, slots, workers)
 
     def step(self, step: int, data: list[Batch], most_norm: float) -> Row:
-        """Run one training step. Before a checkpoint, also compute the held-out loss and generate samples."""
+        """Run one training step. Then generate samples if due, and the held-out loss before a checkpoint."""
         stage, rate = self._stage, learning_rate_of(self._stage, step)
         packed = [batch.packed for batch in data]
         weights = torch.stack([batch.weights_T.sum(dtype=torch.float64) for batch in packed]).sum()
@@ -341,46 +364,39 @@ class _Trainer:
         reports, norm = self._engine.update(packed, total_weight, rate, limit)
         row = {"step": step + 1, "weight": total_weight, "learning_rate": rate, "gradient_norm": norm}
         row |= self._losses(data, reports) | self._expert_loads(reports)
-        if not is_saved(step, stage.steps, stage.checkpoint_every, self.checkpoints):
-            return row
-        self._sample(step + 1)
-        if self._held_out:
-            batches = self._held_out_loader.batches(self._held_out)
-            reports = self._engine.measure([batch.packed for batch in batches])
-            found = self._losses(batches, reports)
-            self._store_document_losses(step + 1, batches, reports)
+        is_checkpoint = is_saved(step, stage.steps, stage.checkpoint_every, self.checkpoints)
+        if self._samples:
+            self._samples.after_step(step + 1, self.model, is_checkpoint)
+        if is_checkpoint and self._held_out:
+            # The watch names an earlier checkpoint, which every process must have finished writing.
+            self.checkpoints.wait()
+            found, losses = self._measure_held_out()
+            if self._world.rank == 0:
+                self._record_held_out(step + 1, losses)
             row["loss/held_out"] = found["loss"]
             row |= {f"held_out/{kind}": loss for kind, loss in by_modality(found).items()}
         return row
 
-    def _store_document_losses(
-        self, step: int, batches: Sequence[Batch], reports: Sequence[LossReport]
-    ) -> None:
-        """Store the loss of each held-out document. A full disk does not end the training."""
-        pairs = zip(batches, _copy_to_cpu(reports), strict=True)
-        own = [row for batch, report in pairs if report.weight_sum for row in _sum_by_document(batch, report)]
-        rows = [row for some in self._world.gather(own) for row in some]
+    def _measure_held_out(self) -> tuple[Row, list[tuple[str, DocumentLoss]]]:
+        """Return the mean held-out losses, and each document's family and losses, over all processes."""
+        batches = self._held_out_loader.batches(self._held_out)
+        reports = self._engine.measure([batch.packed for batch in batches])
+        own = [
+            pair
+            for batch, report in zip(batches, _copy_to_cpu(reports), strict=True)
+            if report.weight_sum
+            for pair in zip(batch.families, _sum_by_document(batch, report), strict=True)
+        ]
+        return self._losses(batches, reports), [pair for some in self._world.gather(own) for pair in some]
+
+    def _record_held_out(self, step: int, losses: Sequence[tuple[str, DocumentLoss]]) -> None:
+        """Store and watch the held-out losses of a checkpoint. A full disk does not end the training."""
         try:
-            if self._world.rank == 0:
-                publish_document_losses(self._task.output, step, rows)
+            publish_document_losses(self._task.output, step, [one for _, one in losses])
         except Exception as error:
             self._world.log(f"the held-out losses by document were not stored ({error}); training continues")
-
-    def _sample(self, step: int) -> None:
-        """Generate, store and log sample images. Any failure, such as out-of-memory, turns sampling off."""
-        if self._sampler is None:
-            return
-        try:
-            with torch.no_grad(), torch.random.fork_rng(devices=[]):
-                images = self._sampler(self.model.eval())
-            publish_samples(self._task.output, step, images)
-            self._world.show(Samples(step, images))
-        except Exception as error:
-            self._world.log(f"sampling has stopped ({str(error).partition(chr(10))[0]}); training continues")
-            self._sampler = None
-        finally:
-            self.model.train()
-            release_freed_memory()
+        self._watch.observe(step, Source.of_training(self._task.output, [step]), losses)
+        self.checkpoints.protected = self._watch.best_steps
 
     def _losses(self, batches: Sequence[Batch], reports: Sequence[LossReport]) -> Row:
         """Return the mean losses over all processes: overall, for text, per scale and per family.
@@ -491,6 +507,20 @@ def _find_first_position(task: Task[TrainSettings], packs: int) -> int:
     if not (stage.readings and earlier) or stage.resume_from:
         return 0
     return find_first_position(packs, read_manifest(earlier[0]).metadata)
+
+
+def _find_start(task: Task[TrainSettings]) -> Source:
+    """Identify the weights that a stage starts from: those of an earlier training, or a base model."""
+    settings = task.settings
+    for key, folders in task.inputs.items():
+        if key.startswith("training/"):
+            _, steps = settings.stage.starts_from([key.removeprefix("training/")]) or ("", ())
+            return Source.of_training(folders[0], [best_step(folders[0])] if steps == (BEST,) else steps)
+    run, steps = training_of(settings.stage.start_from)
+    if run and (source := Source.of_training(run, steps)).locate(task.output) == run:
+        return source
+    base = base_of(settings.stage_name, settings.stage.start_from, settings.model)
+    return Source(base=base.name if base and base.export else None)
 
 
 def _read_earlier_metrics(start_from: str | None) -> list[Row]:

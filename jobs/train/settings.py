@@ -466,6 +466,8 @@ class Previews(Section):
     captioned: list[str]
     """The output folders of `t2i/captioned`, if the sample prompts are taken from training captions."""
     small_decoder: SmallDecoderName = Field(default=None, exclude_if=is_none)
+    at_checkpoints: bool = Field(default=True, exclude_if=bool)
+    """Whether every checkpoint gets samples, besides the steps that the clock selects."""
 
 
 class TrainSettings(Section):

@@ -79,9 +79,14 @@ def weights_name(weights: str) -> str:
     return f"{name_of(run)}@{'+'.join(map(str, steps))}".rstrip("@") if run else weights
 
 
+def locate_samples(run: str, step: int) -> str:
+    """Return the folder for the sample images of a run's step."""
+    return storage.join(run, _SAMPLES, f"step-{step:08d}")
+
+
 def publish_samples(run: str, step: int, samples: Mapping[str, bytes]) -> None:
     """Store a step's sample images, given as PNG bytes keyed by prompt. The prompt list is written last."""
-    folder = storage.join(run, _SAMPLES, f"step-{step:08d}")
+    folder = locate_samples(run, step)
     for number, png in enumerate(samples.values()):
         storage.publish_bytes(storage.join(folder, f"{number}.png"), png)
     storage.publish_bytes(storage.join(folder, "prompts.json"), json.dumps(list(samples)).encode())
@@ -95,6 +100,6 @@ def sampled_steps(run: str) -> list[int]:
 
 def samples_at(run: str, step: int) -> dict[str, str]:
     """Return the URIs of the sample images that a run stored at a step, keyed by prompt."""
-    folder = storage.join(run, _SAMPLES, f"step-{step:08d}")
+    folder = locate_samples(run, step)
     prompts = json.loads(storage.read_bytes(storage.join(folder, "prompts.json")))
     return {prompt: storage.join(folder, f"{number}.png") for number, prompt in enumerate(prompts)}
