@@ -85,6 +85,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "jobs.ingest.sources.discover",
         "jobs.ingest.sources.places",
         "jobs.train.checkpoint_files",
+        "jobs.train.family_losses",
         "jobs.train.progress",
         "jobs.train.so_far",
         "model.transformer.sampling_options",

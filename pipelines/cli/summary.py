@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from typing import TYPE_CHECKING
 
 from rich.markup import escape
@@ -16,7 +16,14 @@ from nextscale.pipelines.api.console import (
     title,
 )
 from nextscale.pipelines.api.suggested_commands import command, shorten_path
-from nextscale.pipelines.cli.summary_counts import print_counts
+from nextscale.pipelines.cli.summary_counts import describe_counts, print_counts
+from nextscale.pipelines.cli.summary_families import OWN_IMAGE
+from nextscale.pipelines.cli.summary_held_out import (
+    WatchedStage,
+    describe_learning,
+    describe_rises,
+    read_watched_stages,
+)
 from nextscale.pipelines.cli.summary_model import TrainingSummary, last_trained, tokenizer_lines
 from nextscale.pipelines.cli.summary_rewards import reward_lines
 from nextscale.pipelines.workspace.fit_finetune import has_placeholder
@@ -32,9 +39,10 @@ _VLM_LIMITS = {
 
 
 def print_summary(made: RunResult, seconds: float, verbose: bool = False) -> None:
-    """Print a run's summary: its duration, record counts, model, warnings and suggested next commands.
+    """Print a run's summary: its duration, what the model has learnt, warnings and next commands.
 
-    The counts and metrics are left out if the run changed nothing. `verbose` always gives them in full.
+    A run without a model has tables of record counts instead. The counts and metrics are left out if the run
+    changed nothing. `verbose` always gives them in full.
     """
     assets = {asset.key: asset for asset in job_assets(made.recipe)}
     trained = last_trained(made)
@@ -42,22 +50,36 @@ def print_summary(made: RunResult, seconds: float, verbose: bool = False) -> Non
     # earlier settings.
     is_news = verbose or made.made_by_others > 0 or any(one.seconds or not one.reused for one in made.outputs)
     print(_headline(made, seconds))
-    if is_news and not made.broken:
-        print_counts(made, assets.values(), verbose)
-    for line in _list_not_asked(made) if is_news else ():
-        print(line)
+    is_brief = trained is not None and not verbose
+    if is_news and not is_brief:
+        if not made.broken:
+            print_counts(made, assets.values(), verbose)
+        _print_lines(_list_not_asked(made))
     gap = "\n" if is_news and trained else ""
     print(gap, end="")
-    for line in _results(made, trained, is_news, verbose):
-        print(printable(line))
-    if is_news and trained and made.recipe.has_several_runs:
-        _print_variants(made, trained.stage)
+    watched = read_watched_stages(made)
+    if trained:
+        _print_lines(_describe_model(made, trained, watched, is_news, verbose))
+        if is_news and is_brief and not made.broken:
+            _print_lines(describe_counts(made, assets.values()))
+        if is_news and made.recipe.has_several_runs:
+            _print_variants(made, trained.stage)
+        _print_lines(describe_rises(made, watched, trained.prompt()))
+    elif made.outputs:
+        _print_lines(tokenizer_lines(made.outputs) if is_news else ())
+        last = made.outputs[-1]
+        _print_lines([f"output of {title(last.asset, last.partition)}: {shorten_path(last.folder)}"])
     for line in made.warnings:
         print(f"warning: {line}")
     if not made.broken:
         print(f"{gap}next:")
-        for why, arguments in _next_steps(made, assets, trained):
+        for why, arguments in _next_steps(made, assets, trained, verbose):
             print(f"  {why + ':':<16}{command(made.home, *arguments)}")
+
+
+def _print_lines(lines: Iterable[str]) -> None:
+    for line in lines:
+        print(printable(line))
 
 
 def _headline(made: RunResult, seconds: float) -> str:
@@ -93,26 +115,33 @@ def _list_not_asked(made: RunResult) -> Iterator[str]:
             yield f"the VLM left out {count:,} {noun}, to save time. For more texts, raise {setting}"
 
 
-def _results(
-    made: RunResult, trained: TrainingSummary | None, with_figures: bool, verbose: bool
+def _describe_model(
+    made: RunResult, trained: TrainingSummary, watched: list[WatchedStage], with_figures: bool, verbose: bool
 ) -> Iterator[str]:
-    """Yield the summary's lines on the trained model and its samples, or else on the run's last output."""
-    if trained:
-        first = " (baseline, first seed)" if made.recipe.has_several_runs else ""
-        yield f"model: {trained.name}{first}"
-        yield from (f"  {line}" for line in (trained.figures(verbose) if with_figures else ()))
-        overview = trained.find_overview()
-        if (samples := trained.samples()) and (verbose or not overview):
-            yield f"samples: {shorten_path(samples)}"
-        yield from reward_lines(made, trained.prompt())
-        if overview:
-            yield from [""] * with_figures
-            yield "a curated record and the model's result, for each kind of data:"
-            yield f"  {shorten_path(overview)}"
-    elif made.outputs:
-        yield from tokenizer_lines(made.outputs) if with_figures else ()
-        last = made.outputs[-1]
-        yield f"output of {title(last.asset, last.partition)}: {shorten_path(last.folder)}"
+    """Yield the summary's lines on what the model has learnt, on its images, and on its name and scores."""
+    learnt = (trained.describe_families(verbose) or list(describe_learning(watched))) if with_figures else []
+    rewards = list(reward_lines(made, trained.prompt(), verbose))
+    yield from learnt
+    yield from _list_images(trained, verbose)
+    yield f"model: {trained.name}{' (baseline, first seed)' * made.recipe.has_several_runs}"
+    if with_figures:
+        is_described = learnt if trained.stage in made.recipe.stages else rewards
+        if verbose or not is_described:
+            yield f"  {trained.describe_training()}"
+        yield from (f"  {line}" for line in trained.list_scores())
+    yield from rewards
+
+
+def _list_images(trained: TrainingSummary, verbose: bool) -> Iterator[str]:
+    """Yield the lines that name the one image that shows most of the model. `verbose` adds the samples."""
+    overview, samples = trained.find_overview(), trained.samples()
+    if overview:
+        yield "a curated record and the model's result, for each kind of data:"
+        yield f"  {shorten_path(overview)}"
+    if samples and (verbose or not overview):
+        yield f"samples: {shorten_path(samples)}"
+    if not (overview or samples or verbose) and (sheet := trained.find_sheet()):
+        yield f"examples: {shorten_path(sheet)}"
 
 
 def _print_variants(made: RunResult, stage: str) -> None:
@@ -135,12 +164,12 @@ def _print_variants(made: RunResult, stage: str) -> None:
 
 
 def _next_steps(
-    made: RunResult, assets: Mapping[str, JobAsset], trained: TrainingSummary | None
+    made: RunResult, assets: Mapping[str, JobAsset], trained: TrainingSummary | None, verbose: bool
 ) -> Iterator[tuple[str, list[str]]]:
     """Yield the commands to suggest after a run, each as a label and a list of arguments.
 
     They need no `--recipe` or `--set`, because the home now stores the recipe with all overrides. Only the
-    model of an experiment must be named.
+    model of an experiment must be named. With `verbose`, every task has a command, with a held-out image.
     """
     if made.is_experiment:
         if trained:
@@ -153,7 +182,11 @@ def _next_steps(
     if trained:
         # By default, `generate` uses the last finished stage, which may not be this stage.
         stage = [] if trained.stage == made.recipe.trainings[-1] else ["--stage", trained.stage]
-        tasks = list(trained.list_task_commands())
+        # The path of a held-out image is long, so the brief command takes the result of the first command.
+        image = None if verbose else "out.png" if trained.samples() else OWN_IMAGE
+        tasks = list(trained.list_task_commands(image))
+        if not verbose:
+            tasks = sorted(tasks, key=lambda task: "--text" in task[1])[:1]
         if trained.samples() or not tasks:
             yield "generate", ["generate", trained.prompt(), *stage, "-o", "out.png"]
         yield from tasks

@@ -1,4 +1,4 @@
-"""Print the record counts of a run's summary: a row for each family, or else for each flow of records."""
+"""Print the record counts of a run's summary: one line, or a row for each family or flow of records."""
 
 from __future__ import annotations
 
@@ -41,13 +41,7 @@ def print_counts(made: RunResult, assets: Iterable[JobAsset], verbose: bool) -> 
     Several families get one row each. With a single family, or with `verbose`, every flow gets a row, and
     every rejection reason is listed.
     """
-    counts = defaultdict[str, Counts](Counts)
-    for one in made.outputs:
-        counts[one.asset] += one.counts
-    flows = [
-        one for one in find_flows(assets) if not (one.family == BASE_FAMILY and has_placeholder(made.recipe))
-    ]
-    rows = [_Row(flow, *found) for flow in flows if (found := flow.tally(counts))]
+    counts, flows, rows = _count_flows(made, assets)
     if not rows:
         return
     families = {row.flow.family for row in rows}
@@ -55,6 +49,42 @@ def print_counts(made: RunResult, assets: Iterable[JobAsset], verbose: bool) -> 
     lines = _print_flows(rows) if verbose or len(families) == 1 else _print_families(rows, is_partial)
     for line in filter(None, [*lines, describe_forgotten(made.home)]):
         make_console().print(escape(printable(line)))
+
+
+def describe_counts(made: RunResult, assets: Iterable[JobAsset]) -> Iterator[str]:
+    """Yield one line with the records that each family kept, and a line on forgotten records if any."""
+    *_, rows = _count_flows(made, assets)
+    parts = []
+    for family in dict.fromkeys(row.flow.family for row in rows):
+        earlier, own = _split_flows(rows, family)
+        tally = _add_flows(own)
+        errored = tally.errored + sum(row.tally.errored for row in earlier)
+        parts.append(f"{family} {tally.kept:,} of {tally.total:,}{f' ({errored:,} errored)' * bool(errored)}")
+    if parts:
+        yield from filter(None, [f"records kept: {', '.join(parts)}", describe_forgotten(made.home)])
+
+
+def _count_flows(
+    made: RunResult, assets: Iterable[JobAsset]
+) -> tuple[dict[str, Counts], list[Flow], list[_Row]]:
+    """Return a run's counts by asset, the recipe's flows, and a row for each flow that the run counted."""
+    counts = defaultdict[str, Counts](Counts)
+    for one in made.outputs:
+        counts[one.asset] += one.counts
+    flows = [
+        one for one in find_flows(assets) if not (one.family == BASE_FAMILY and has_placeholder(made.recipe))
+    ]
+    return counts, flows, [_Row(flow, *found) for flow in flows if (found := flow.tally(counts))]
+
+
+def _split_flows(rows: Sequence[_Row], family: str) -> tuple[list[_Row], list[_Row]]:
+    """Split a family's rows into the earlier flows of its source, and the flows that count its records.
+
+    A later flow of the source counts what was made of earlier records, such as pairs of images.
+    """
+    own = [row for row in rows if row.flow.family == family]
+    earlier = [row for row in own if row.flow.origin == "source"][:-1]
+    return earlier, own[len(earlier) :]
 
 
 def _print_flows(rows: Sequence[_Row]) -> list[str]:
@@ -75,13 +105,11 @@ def _print_families(rows: Sequence[_Row], is_partial: bool) -> list[str]:
 
     If curation `is_partial`, the table names the last stage that each row counts.
     """
-    families, notes = {}, []
+    families: dict[str, list[_Row]] = {}
+    notes: list[str] = []
     for family in dict.fromkeys(row.flow.family for row in rows):
-        own = [row for row in rows if row.flow.family == family]
-        # A later flow of the source counts what was made of earlier records, such as pairs of images.
-        earlier = [row for row in own if row.flow.origin == "source"][:-1]
-        notes += [_describe_earlier(row, own[len(earlier)]) for row in earlier]
-        families[family] = own[len(earlier) :]
+        earlier, families[family] = _split_flows(rows, family)
+        notes += [_describe_earlier(row, families[family][0]) for row in earlier]
     tallies = {family: _add_flows(own) for family, own in families.items()}
     rare = _find_rare_counts(list(tallies.values()))
     table = start_table(("data",), (*COUNTS, *rare), ("unit", "up to" if is_partial else "main reason"))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import posixpath
 from collections.abc import Iterator, Mapping
 from typing import Any
 
@@ -16,33 +15,35 @@ _TASKS = {name: spec.command_label for name, spec in SPECS.items() if spec.comma
 
 _MAX_PROMPT = 100
 
+OWN_IMAGE = "input.png"
+"""The file name that stands for an image of the user's in a suggested command."""
 
-def describe_families(folder: str, verbose: bool = False) -> str:
-    """Return a line for each family with its held-out loss, and a line with the folder of the sheets.
+
+def describe_families(folder: str, stage: str, verbose: bool = False) -> Iterator[str]:
+    """Yield a heading, and a line for each family with its held-out loss before training and after `stage`.
 
     With `verbose`, each family is followed by its control, its scores and its sheet.
     """
     families, sheets = read_manifest(folder).metadata["families"], Output(folder).pictures()
-    lines = ["held-out loss, from the start to now"] if families else []
+    if families:
+        yield f"held-out loss, from the start to the end of {stage}:"
     for family in (one for one in FAMILIES if one in families):
         own = families[family]
         line = f"  {family}: {own['loss_at_start']:.2f} to {own['loss']:.2f} ({own['documents']:,} held out)"
         if verbose:
-            lines += [line, *(f"    {one}" for one in _describe_inputs(own))]
-            lines += [f"    examples: {shorten_path(sheets[family])}"] if family in sheets else []
+            yield from (line, *(f"    {one}" for one in _describe_inputs(own)))
+            yield from [f"    examples: {shorten_path(sheets[family])}"] if family in sheets else []
         elif "shuffled_inputs" in own:
-            lines.append(f"{line}; {'uses' if _uses_input(own) else 'may ignore'} its input image")
+            yield f"{line}; {'uses' if _uses_input(own) else 'may ignore'} its input image"
         else:
-            lines.append(line)
-    if sheets and not verbose:
-        lines.append(f"  examples: {shorten_path(posixpath.dirname(min(sheets.values())))}")
-    return "\n".join(lines)
+            yield line
 
 
-def list_task_commands(folder: str) -> Iterator[tuple[str, list[str]]]:
+def list_task_commands(folder: str, image: str | None = None) -> Iterator[tuple[str, list[str]]]:
     """Yield a label and the arguments of `generate` for each family, from one of its held-out examples.
 
-    An input image in a bucket cannot be passed to `--image`, so its command names `input.png` instead.
+    `image` replaces the example's input image. An input image in a bucket cannot be passed to `--image`, so
+    its command names `input.png` instead.
     """
     rows = read_table(storage.join(folder, "data/examples.parquet")).to_pylist()
     for family, label in _TASKS.items():
@@ -52,8 +53,12 @@ def list_task_commands(folder: str) -> Iterator[tuple[str, list[str]]]:
         arguments = ["generate", row["instruction"] or "<image>"]
         if row["input_path"]:
             place = storage.join(folder, row["input_path"])
-            arguments += ["--image", "input.png" if storage.is_remote(place) else shorten_path(place)]
-        yield label, [*arguments, *(["-o", "out.png"] if row["target_path"] else ["--text"])]
+            arguments += [
+                "--image",
+                image or (OWN_IMAGE if storage.is_remote(place) else shorten_path(place)),
+            ]
+        result = "result.png" if image else "out.png"
+        yield label, [*arguments, *(["-o", result] if row["target_path"] else ["--text"])]
 
 
 def _uses_input(figures: Mapping[str, Any]) -> bool:

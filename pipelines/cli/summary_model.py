@@ -51,17 +51,27 @@ class TrainingSummary:
         """The model's name, in the form that `--model` accepts."""
         return name_of(self.folder)
 
-    def figures(self, verbose: bool = False) -> Iterator[str]:
-        """Yield a line on the training's steps and losses, then lines with each evaluation's scores."""
+    def describe_training(self) -> str:
+        """Return a line on the training's steps, and on its losses or rewards."""
         metadata = read_manifest(self.folder).metadata
         caution = _describe_held_out(self.packs) if "loss/held_out" in metadata["last"] else ""
-        yield f"training: {describe_training(self.folder, metadata)}{caution}"
+        return f"training: {describe_training(self.folder, metadata)}{caution}"
+
+    def describe_families(self, verbose: bool) -> list[str]:
+        """Return the lines on each family's held-out loss, or none if the families were not evaluated."""
+        result = self._families
+        return list(describe_families(result.folder, result.asset.split("/")[1], verbose)) if result else []
+
+    @property
+    def _families(self) -> StageResult | None:
+        return None if _FAMILIES in self.recipe.benchmarks else self.evaluations.get(_FAMILIES)
+
+    def list_scores(self) -> Iterator[str]:
+        """Yield lines with the scores of the fixed prompts, the metrics and each benchmark."""
         for kind, result in self.evaluations.items():
             figures, stage = read_manifest(result.folder).metadata, result.asset.split("/")[1]
             if kind in self.recipe.benchmarks:
                 text = _benchmark(result.folder)
-            elif kind == _FAMILIES:
-                text = describe_families(result.folder, verbose)
             else:
                 text = {_FIXED: _accuracy, "metrics": _metrics}.get(kind, lambda _: "")(figures)
             if text:
@@ -77,15 +87,21 @@ class TrainingSummary:
         result = self.evaluations.get(OVERVIEW)
         return Output(result.folder).pictures().get(OVERVIEW) if result else None
 
-    def list_task_commands(self) -> Iterator[tuple[str, list[str]]]:
+    def find_sheet(self) -> str | None:
+        """Return the URI of one family's sheet of held-out examples, or None."""
+        sheets = Output(self._families.folder).pictures() if self._families else {}
+        return min(sheets.values(), default=None)
+
+    def list_task_commands(self, image: str | None = None) -> Iterator[tuple[str, list[str]]]:
         """Yield a label and a `generate` command for each evaluated task besides text-to-image.
 
-        GRPO trains only on captions, so these commands name the stage that was evaluated.
+        GRPO trains only on captions, so these commands name the stage that was evaluated. `image` replaces
+        the input images of the examples.
         """
-        if _FAMILIES in self.recipe.benchmarks or not (result := self.evaluations.get(_FAMILIES)):
+        if not (result := self._families):
             return
         stage = result.asset.split("/")[1]
-        for label, arguments in list_task_commands(result.folder):
+        for label, arguments in list_task_commands(result.folder, image):
             yield label, [*arguments, *([] if stage == self.recipe.trainings[-1] else ["--stage", stage])]
 
     def prompt(self) -> str:

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from nextscale.assets.train.reward_changes import describe_variety, read_changes
+from nextscale.assets.train.reward_changes import RewardChange, describe_variety, read_changes
 from nextscale.infra.outputs.manifest import Output, read_manifest
 from nextscale.jobs.reinforce.settings import COMPARISON
 from nextscale.jobs.train.so_far import name_of
@@ -15,8 +15,10 @@ if TYPE_CHECKING:
     from nextscale.pipelines.api.build import RunResult
 
 
-def reward_lines(made: RunResult, prompt: str) -> Iterator[str]:
-    """Yield a line for each reward before and after GRPO, or nothing if the run has not compared them.
+def reward_lines(made: RunResult, prompt: str, verbose: bool = True) -> Iterator[str]:
+    """Yield the rewards before and after GRPO, or nothing if the run has not compared them.
+
+    With `verbose`, each reward has a line with its interval. Otherwise all rewards share one line.
 
     If a reward got clearly worse, further lines say so, and give the command that generates `prompt` with the
     earlier model.
@@ -26,13 +28,17 @@ def reward_lines(made: RunResult, prompt: str) -> Iterator[str]:
         return
     manifest = read_manifest(folders[COMPARISON])
     changes = read_changes(manifest)
-    yield f"before → after GRPO, on {section.compare.samples:,} fresh seeds:"
-    for one in changes:
-        name = f"reward {one.name}" if one.weight else f"judge {one.name} (not optimised)"
-        scored = f"; only {one.pairs:,} pairs have scores" if 1 < one.pairs < section.compare.samples else ""
-        yield f"  {name}: {one.describe()}{scored}"
-    yield from (f"  {line}" for line in describe_variety(manifest))
-    yield from (f"  images: {shorten_path(uri)}" for uri in Output(folders[COMPARISON]).pictures().values())
+    if verbose:
+        yield f"before → after GRPO, on {section.compare.samples:,} fresh seeds:"
+        for one in changes:
+            name = f"reward {one.name}" if one.weight else f"judge {one.name} (not optimised)"
+            is_partial = 1 < one.pairs < section.compare.samples
+            yield f"  {name}: {one.describe()}{f'; only {one.pairs:,} pairs have scores' * is_partial}"
+        yield from (f"  {line}" for line in describe_variety(manifest))
+        images = Output(folders[COMPARISON]).pictures().values()
+        yield from (f"  images: {shorten_path(uri)}" for uri in images)
+    else:
+        yield f"GRPO, on {section.compare.samples:,} fresh seeds: {_describe_briefly(changes)}"
     worse = [one for one in changes if one.is_worse]
     for one in worse:
         if one.weight:
@@ -51,3 +57,17 @@ def reward_lines(made: RunResult, prompt: str) -> Iterator[str]:
         option = ["--model", earlier] if made.is_experiment else ["--stage", stage]
     generate = command(made.home, "generate", prompt, *option, "-o", "out.png")
     yield f"  The model before GRPO is {earlier}. To use it: {generate}"
+
+
+def _describe_briefly(changes: Sequence[RewardChange]) -> str:
+    """Give the means of the scores that clearly changed, and only the names of the other scores."""
+    parts = []
+    groups: dict[str, list[str]] = {}
+    for one in changes:
+        if one.low > 0 or one.is_worse:
+            means = one.describe().partition(",")[0]
+            parts.append(f"{one.name} {'fell' if one.is_worse else 'rose'}, {means}")
+        else:
+            verdict = "no clear change in" if one.is_measured else "too few scores of"
+            groups.setdefault(verdict, []).append(one.name)
+    return "; ".join([*parts, *(f"{verdict} {', '.join(names)}" for verdict, names in groups.items())])

@@ -99,6 +99,9 @@ def test_the_run_reports_both_rewards_before_and_after(run, capsys):
     assert jobs[COMPARISON].operators
     assert not jobs[COMPARISON].reserved_after
     print_summary(result, 1)
+    (line,) = (one for one in capsys.readouterr().out.splitlines() if "siglip" in one and "seeds" in one)
+    assert line.startswith("GRPO, on 3 fresh seeds: ")
+    print_summary(result, 1, verbose=True)
     summary = capsys.readouterr().out
     assert "on 3 fresh seeds:\n  reward siglip: " in summary
     assert "\n  judge dinov2 (not optimised): " in summary

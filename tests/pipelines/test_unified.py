@@ -82,11 +82,18 @@ def whole(inputs, ray_session):
     return folder / "home", done, server.seen
 
 
-def test_the_run_prints_its_mixture_and_what_the_vlm_left_out(whole):
+@pytest.fixture(scope="module")
+def details(whole):
+    """The summary of the run on all four families, with `--verbose`."""
+    return call(whole[0], "run", "--verbose").stdout
+
+
+def test_the_run_prints_its_mixture_and_what_the_vlm_left_out(whole, details):
     home, done, questions = whole
     assert "mixture: 45% t2i, 5% understanding, 25% edit, 15% subject, 10% video." in done.stderr
-    assert "the VLM left out 9 images" in done.stdout
-    assert "the VLM left out 2 clips" in done.stdout
+    assert "the VLM left out 9 images" in details
+    assert "the VLM left out 2 clips" in details
+    assert done.stderr.count("as the model will see it") == 2  # The stages have different levels.
     shown = [len(one.pictures) for one in questions]
     assert (shown.count(1), set(shown)) == (3 + 1, {1, 2})  # The clip gets a caption and transition texts.
     (catalogue,) = (home / "curated/t2i/captioned").rglob("catalogue.parquet")
@@ -108,10 +115,10 @@ def test_every_family_has_a_loss_a_sheet_and_scores_beside_copying(whole):
         assert ("shuffled_inputs" in own) == (family != "t2i")
         assert ("similarity_of_copy" in own) == (family in ("edit", "subject", "video"))
     assert families["edit"]["shuffled_inputs"] != families["edit"]["own_inputs"]
-    assert "after GRPO, on 4 fresh seeds" in done.stdout
+    assert "\nGRPO, on 4 fresh seeds: " in done.stdout
 
 
-def test_the_tokenized_copy_is_the_input_after_encoding_and_decoding(whole):
+def test_the_tokenized_copy_is_the_input_after_encoding_and_decoding(whole, details):
     home, *_ = whole
     folder, families = evaluation_of(home)
     rows = pq.read_table(folder / "data/examples.parquet").to_pylist()
@@ -124,7 +131,7 @@ def test_the_tokenized_copy_is_the_input_after_encoding_and_decoding(whole):
     assert row["pixel_error_of_tokenized_copy"] == expected
     assert row["pixel_error_of_copy"] != expected
     stated = f"and {families['edit']['similarity_of_tokenized_copy']:.3f} after the tokenizer"
-    assert stated in call(home, "run", "--verbose").stdout
+    assert stated in details
 
 
 def test_no_evaluated_example_was_trained_on(whole):
@@ -137,27 +144,32 @@ def test_no_evaluated_example_was_trained_on(whole):
         assert None in reasons.values()
 
 
-def test_the_summary_has_one_row_for_each_family_and_names_the_overview(whole):
+def test_the_summary_leads_with_the_losses_and_names_only_the_overview(whole, details):
     home, done, _ = whole
-    rows = re.findall(r"(?m)^(\w+) +(\d+) +(\d+) +(\d+) +(\d+) ", done.stdout)
+    assert done.stdout.splitlines()[2] == "held-out loss, from the start to the end of pretrain_large:"
+    rows = re.findall(r"(\w+) (\d+) of (\d+)", re.search(r"(?m)^records kept: (.*)", done.stdout)[1])
     assert sorted(family for family, *_ in rows) == sorted({*FOLDERS, "understanding"})
-    assert all(int(total) == sum(map(int, parts)) for _, total, *parts in rows)
+    assert done.stdout.count("/pictures") == 1 < details.count("/pictures")
     (image,) = home.glob("evals/rl/overview/*/pictures/*")
     assert f"  {image.relative_to(home.parent)}\n" in done.stdout
     shown = read_manifest(str(image.parents[1])).metadata["records"]
     losses = pq.read_table(evaluation_of(home)[0] / "data/losses.parquet").to_pylist()
     first = {one: min(row["example"] for row in losses if row["family"] == one) for one, *_ in rows}
     assert shown == {family: {"sample_id": name, "held_out": True} for family, name in first.items()}
-    details = call(home, "run", "--verbose").stdout
     assert ("copying the input" in details, "copying the input" in done.stdout) == (True, False)
 
 
-def test_each_suggested_command_generates(whole):
+def test_each_suggested_command_generates(whole, details):
     home, done, _ = whole
-    commands = dict(re.findall(r"^  ([a-z ]+):\s+\S*nextscale (generate .*)$", done.stdout, re.M))
+    brief, commands = (
+        dict(re.findall(r"^  ([a-z ]+):\s+\S*nextscale (generate .*)$", one.partition("next:")[2], re.M))
+        for one in (done.stdout, details)
+    )
+    assert list(brief) == ["generate", "edit"]
     assert list(commands) == ["generate", "describe", "edit", "same subject", "next frame"]
     assert "Make it black and white." in commands["edit"]
-    for command in commands.values():
+    assert [bool(re.search("[0-9a-f]{16}", one["edit"])) for one in (brief, commands)] == [False, True]
+    for command in (commands | brief).values():
         made = call(home, *shlex.split(command))
         assert made.returncode == 0, made.stderr
 
@@ -215,6 +227,7 @@ def test_a_family_works_alone(inputs, tmp_path, family):
     done = run(tmp_path / "home", overrides | ONE_WORKER | own | name_sources(folder, family))
     assert set(evaluation_of(tmp_path / "home")[1]) - {"understanding"} == {family} - {"understanding"}
     assert (tmp_path / "home/curated/t2i").exists() == ("no GRPO" not in done.stderr) == (family == "t2i")
+    Image.new("RGB", (64, 64), "red").save(tmp_path / "input.png")
     for command in re.findall(r"nextscale (generate .*)$", done.stdout, re.M):
         assert call(tmp_path / "home", *shlex.split(command)).returncode == 0
     assert call(tmp_path / "home", "evaluate").returncode == 0

@@ -160,7 +160,7 @@ def test_the_summary_names_the_earlier_model_only_if_the_judge_got_clearly_worse
     rewards = {"claims": {"kind": "scenes"}, "taste": {"kind": "http", "url": judge.url, "weight": 0}}
     section = section_of(judge, rewards=rewards, compare={"samples": SAMPLES})
     recipe = small_recipe().model_copy(update={"reinforcement": section})
-    stage = list(recipe.stages)[-1]
+    stage, brief = list(recipe.stages)[-1], {}
 
     def summarise(name: str, bonus: float) -> tuple[str, str]:
         """Compare with a noisy judge that adds `bonus` to the earlier model's images."""
@@ -178,8 +178,9 @@ def test_the_summary_names_the_earlier_model_only_if_the_judge_got_clearly_worse
         outputs = [
             StageResult(key, None, manifest.counts, 0, False, str(one)) for key, one in folders.items()
         ]
-        lines = reward_lines(RunResult("/home", recipe, outputs, [], []), "a cat")
-        return "\n".join(lines), NOT_WORSE.run(Published("", manifest, {}, None)).why
+        made = RunResult("/home", recipe, outputs, [], [])
+        brief[name] = list(reward_lines(made, "a cat", verbose=False))
+        return "\n".join(reward_lines(made, "a cat")), NOT_WORSE.run(Published("", manifest, {}, None)).why
 
     summary, verdict = summarise("worse", 20)
     assert "The judge taste got clearly worse" in summary
@@ -191,3 +192,8 @@ def test_the_summary_names_the_earlier_model_only_if_the_judge_got_clearly_worse
         assert "judge taste (not optimised): " in summary
         assert "worse" not in summary + verdict
         assert "--stage" not in summary
+        assert len(brief[name]) == 1
+    assert "taste fell, " in brief["worse"][0]
+    assert f"--stage {stage} -o out.png" in brief["worse"][-1]
+    assert "taste rose, " in brief["better"][0]
+    assert "taste" in brief["level"][0].partition("no clear change in ")[2]

@@ -2,6 +2,7 @@
 
 import json
 import re
+import shlex
 import shutil
 from pathlib import Path
 
@@ -14,6 +15,7 @@ from tests.pipelines.pages.test_pages import addresses, visit
 
 import nextscale
 from nextscale.infra.files import storage
+from nextscale.jobs.train import sample_schedule
 from nextscale.jobs.train.progress import shown_progress
 from nextscale.jobs.train.so_far import measurements, name_of, sampled_steps, samples_at
 from nextscale.pipelines.build_definitions import build_definitions
@@ -108,6 +110,24 @@ def test_a_run_says_what_it_trains_on_and_that_it_starts_over(trained, home, in_
     assert re.search(rf"starting over at step 1.*continue --model {trained[2]} --steps", said)
     assert re.search(r"data: \d+ documents.*100% t2i", said)
     assert Path(re.search(r"as the model will see it: (\S+)", said)[1]).is_relative_to(home)
+
+
+def test_an_overfitting_stage_is_sampled_and_its_summary_offers_a_better_model(
+    home, in_process, monkeypatch, tmp_path
+):
+    monkeypatch.setattr(sample_schedule, "FIRST_SECONDS", 0)
+    settings = ["steps=12", "learning_rate=5e-3"]
+    done = in_process(
+        "run", NO_PREVIEWS, *(f"--set={S}{one}" for one in settings), "--select=training/finetune"
+    )
+    run = folder(home, last_model(done))
+    assert sampled_steps(run)[0] == 1
+    assert done.stderr.count("warning: the held-out loss of t2i has risen") == 1
+    assert done.stdout.splitlines()[2] == "held-out loss, from the start to the end of finetune:"
+    assert "warning: training/finetune: the held-out loss of t2i has risen" in done.stdout
+    offered = shlex.split(re.search(r"lower loss: \S+ (.*)", done.stdout)[1])
+    assert in_process(*offered).returncode == 0
+    assert (tmp_path / "out.png").is_file()
 
 
 def test_a_climbing_loss_stops_and_its_good_checkpoint_is_usable_and_in_the_lineage(
