@@ -20,7 +20,7 @@ def reward_lines(made: RunResult, prompt: str, verbose: bool = True) -> Iterator
 
     With `verbose`, each reward has a line with its interval. Otherwise all rewards share one line.
 
-    If a reward got clearly worse, further lines say so, and give the command that generates `prompt` with the
+    If a reward got clearly worse, a last line gives the command that generates `prompt` with the
     earlier model.
     """
     folders, section = {one.asset: one.folder for one in made.outputs}, made.recipe.reinforcement
@@ -40,7 +40,7 @@ def reward_lines(made: RunResult, prompt: str, verbose: bool = True) -> Iterator
     else:
         yield f"GRPO, on {section.compare.samples:,} fresh seeds: {_describe_briefly(changes)}"
     worse = [one for one in changes if one.is_worse]
-    for one in worse:
+    for one in worse if verbose else ():
         if one.weight:
             yield f"  The reward {one.name} got clearly worse, although it was optimised."
         else:
@@ -56,7 +56,10 @@ def reward_lines(made: RunResult, prompt: str, verbose: bool = True) -> Iterator
         # `--stage` refers to the home's recipe, which an experiment leaves unchanged.
         option = ["--model", earlier] if made.is_experiment else ["--stage", stage]
     generate = command(made.home, "generate", prompt, *option, "-o", "out.png")
-    yield f"  The model before GRPO is {earlier}. To use it: {generate}"
+    if verbose:
+        yield f"  The model before GRPO is {earlier}. To use it: {generate}"
+    else:
+        yield f"  to use the model before GRPO: {generate}"
 
 
 def _describe_briefly(changes: Sequence[RewardChange]) -> str:

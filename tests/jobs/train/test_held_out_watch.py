@@ -9,6 +9,7 @@ import pytest
 from tests.jobs.support import commit
 from tests.jobs.train.conftest import SCHEDULES
 from tests.jobs.train.test_train_watched import At
+from tests.jobs.train.test_train_zero3 import publish_model, run_processes
 
 from nextscale.infra.outputs.manifest import Output
 from nextscale.jobs.common.formats.schemas import (
@@ -167,3 +168,17 @@ def test_without_earlier_losses_the_resumed_checkpoint_is_the_start(overfitting)
         assert edit.start.step == 6
         assert warning.endswith("is first/01234567@6")
     assert run(killed, At()).files == manifest.files
+
+
+@pytest.mark.chaos
+def test_two_workers_with_sharded_weights_are_watched_across_a_kill(overfitting, tmp_path):
+    before = {"training/before": [publish_model(tmp_path / "before", tied=False)]}
+    settings = {"steps": 4, "workers": 2, "zero_stage": 3, "checkpoint_every": 1}
+    specs = [overfitting(name, name != "unwatched", **settings) for name in ("whole", "killed", "unwatched")]
+    whole, killed, unwatched = (one.model_copy(update={"inputs": one.inputs | before}) for one in specs)
+    run_processes(tmp_path, [(whole, None), (killed, 3), (killed, None), (unwatched, None)])
+    one, other = (read_family_losses(spec.output, 4) for spec in (whole, killed))
+    assert one == other
+    assert (one["edit"].start.step, len(one["edit"].latest.by_document)) == (0, 4)
+    weights = (Path(spec.output, "model/model.safetensors") for spec in (whole, killed, unwatched))
+    assert len({path.read_bytes() for path in weights}) == 1
