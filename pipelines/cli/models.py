@@ -29,7 +29,7 @@ def models(home: HomeOption = None, as_json: JsonOption = False) -> None:
 
     - `nextscale generate "a red circle" --model pretrain_256/4f0c2a19`; also `serve`, `evaluate`, `export`
     - `nextscale continue --model pretrain_256/4f0c2a19 --steps 500`
-    - `nextscale run --recipe demo --set stages.sft.start_from=pretrain_256/4f0c2a19`
+    - `nextscale run --set stages.STAGE.start_from=pretrain_256/4f0c2a19`
     - `nextscale trace pretrain_256/4f0c2a19`; also `compare` and `clean`
     """
     from rich.markup import escape

@@ -287,7 +287,9 @@ def _resolve_cluster_size(
     """Return the numbers of CPU cores and GPUs to plan for, with the defaults of `--cpus` and `--gpus`."""
     import torch
 
-    here = torch.cuda.device_count()
+    from nextscale.infra.hardware.machines import find_local_gpu_problems
+
+    here = 0 if find_local_gpu_problems() else torch.cuda.device_count()
     if gpus is None:
         needed = (int(work.workers) if work.is_training else 1 for work in works if work.step.gpus)
         gpus = max(here, least_gpus, *needed)

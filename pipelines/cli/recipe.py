@@ -51,7 +51,7 @@ def recipe(
     Examples:
 
     - `nextscale recipe`: the home's recipe
-    - `nextscale recipe stages.pretrain.steps --recipe photos`
+    - `nextscale recipe stages.pretrain.readings --recipe photos`
     - `nextscale recipe model --recipe photos --set model.preset=small`
     - `nextscale recipe -o mine.yaml`
     """

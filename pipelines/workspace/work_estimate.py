@@ -50,7 +50,7 @@ def estimate_seconds(workspace: Workspace, keys: Collection[str]) -> dict[str, f
     """
     import torch
 
-    from nextscale.infra.hardware.machines import count_cores, local_gpus
+    from nextscale.infra.hardware.machines import count_cores, find_local_gpu_problems, local_gpus
     from nextscale.jobs.common.fingerprints.pins import apply_pins
     from nextscale.jobs.plan.estimate.gpu_cards import weakest_card
     from nextscale.jobs.plan.estimate.hours import Cluster, assume_tflops, estimate
@@ -60,7 +60,7 @@ def estimate_seconds(workspace: Workspace, keys: Collection[str]) -> dict[str, f
         return None
     rates = Rates.model_validate_json(RATES.read_text())
     try:
-        gpus = local_gpus() if torch.cuda.device_count() else []
+        gpus = local_gpus() if torch.cuda.device_count() and not find_local_gpu_problems() else []
         here = Cluster(count_cores(), len(gpus), assume_tflops(weakest_card(gpus) if gpus else None))
         works = recipe_work(apply_pins(workspace.home, workspace.recipe), rates, workspace.home)
         return {one.step.key: estimate(one, here, rates).seconds for one in works if one.step.key in keys}
