@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import random
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
@@ -61,12 +62,14 @@ def read_photos(groceries: Path, kinds: dict[str, str], count: int) -> list[Phot
 
 
 def write_data(groceries: Path, folder: Path, photos: int, edits: int) -> None:
-    """Write photos of eight kinds, and edits of other kinds. Up to two edits share a photo."""
+    """Write photos of eight kinds, and edits of other kinds. Up to three edits share a photo."""
     kinds = {kind.rpartition("/")[2].lower(): kind for kind in _KINDS}
     files = {f"photos/{one.name}": one.image for one in read_photos(groceries, kinds, photos)}
     sources = read_photos(groceries, PRODUCE, 180)
-    both = (*compute_edits(sources, len(sources)), *compute_edits(sources[1:], len(sources)))
-    distinct = list({(one.before.name, one.after.tobytes()): one for one in both}.values())[:edits]
+    orders = (random.Random(seed).sample(sources, len(sources)) for seed in range(3))
+    found = (edit for order in orders for edit in compute_edits(order, len(order)))
+    distinct = list({(one.before.name, one.after.tobytes()): one for one in found}.values())[:edits]
+    assert len(distinct) == edits
     for number, edit in enumerate(distinct):
         files |= {f"edits/control/{number}.png": edit.before.image, f"edits/target/{number}.png": edit.after}
     for name, image in files.items():

@@ -120,7 +120,8 @@ CHANGED_SINCE_0_6 = {
     ),
     **dict.fromkeys(("unified, gpu", "unified, cluster, cuda"), BASE_ON_A_GPU),
     # The base model has the same warm-up and the same GRPO on all machines that do not limit them.
-    "unified, cluster": "reinforcement.steps stages.pretrain_small.warmup_steps stages.pretrain_large.warmup_steps",
+    "unified, cluster": "reinforcement.steps stages.pretrain_small.warmup_steps "
+    "stages.pretrain_large.warmup_steps",
 }
 """The keys and sections in which a new home differs on purpose from one of 0.6.0."""
 
