@@ -116,7 +116,7 @@ def test_an_overfitting_stage_is_sampled_and_its_summary_offers_a_better_model(
     home, in_process, monkeypatch, tmp_path
 ):
     monkeypatch.setattr(sample_schedule, "FIRST_SECONDS", 0)
-    settings = ["steps=12", "learning_rate=5e-3"]
+    settings = ["steps=60", "learning_rate=5e-3", "checkpoint_every=10"]
     done = in_process(
         "run", NO_PREVIEWS, *(f"--set={S}{one}" for one in settings), "--select=training/finetune"
     )
