@@ -37,9 +37,8 @@ def plan(recipe: str, photos: int, card: str, gpus: int) -> dict[str, Any]:
         model = draft_with_fit(home, recipe, settings, has_gpu=True, gpus=gpus).recipe.model
 
     def sum_hours(prefix: str) -> float:
-        return round(
-            sum(one["seconds"] for one in found["assets"] if one["asset"].startswith(prefix)) / 3600, 2
-        )
+        seconds: float = sum(one["seconds"] for one in found["assets"] if one["asset"].startswith(prefix))
+        return round(seconds / 3600, 2)
 
     return {
         "model": model.pretrained or model.model_dump(mode="json")["sizes"],

@@ -39,8 +39,10 @@ TRIALS: dict[str, dict[str, tuple[float, float | None]]] = {
 }
 """The mean and the greatest number of readings of each trial, by dataset. None switches the limit off."""
 
-_KINDS = ("Fruit/Kiwi", "Fruit/Avocado", "Fruit/Mango", "Fruit/Peach", "Fruit/Satsumas", "Vegetables/Onion")
-_KINDS += ("Vegetables/Zucchini", "Fruit/Nectarine")
+_KINDS = (
+    *("Fruit/Kiwi", "Fruit/Avocado", "Fruit/Mango", "Fruit/Peach", "Fruit/Satsumas"),
+    *("Vegetables/Onion", "Vegetables/Zucchini", "Fruit/Nectarine"),
+)
 _SIDE = 160
 
 

@@ -241,8 +241,8 @@ class Stage(Section):
     checkpoint_every: int = Field(default=200, ge=1)
     """The number of steps between checkpoints.
 
-    The two newest checkpoints are kept, and also the checkpoint with the lowest validation loss. If
-    `readings` gives a short training, the interval shrinks to a quarter of the steps, but not below 25.
+    The two newest checkpoints are kept, and those with the lowest validation loss, overall and by family.
+    If `readings` gives a short training, the interval shrinks to a quarter of the steps, but not below 25.
     """
     keep_every: int | None = Field(default=None, ge=1)
     """The interval, in steps, of additional checkpoints that are kept permanently."""
