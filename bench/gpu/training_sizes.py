@@ -7,11 +7,13 @@ the recipe `photos` for the size of Food-101.
 from __future__ import annotations
 
 import json
+from contextlib import redirect_stdout
+from io import StringIO
 from tempfile import TemporaryDirectory
 from typing import Any
 
 from bench.harness import write_result
-from bench.orchestration.demo import nextscale
+from nextscale.pipelines.cli.plan import plan as print_plan
 from nextscale.pipelines.workspace.fit import draft_with_fit
 
 CASES = {
@@ -26,14 +28,9 @@ def plan(recipe: str, photos: int, card: str, gpus: int) -> dict[str, Any]:
     with TemporaryDirectory() as home:
         expected = f"expected.t2i={{count: {photos}, megapixels: 0.235, kilobytes: 50}}"
         settings = [f"sources.t2i.uri={home}", expected]
-        options = [
-            f"--recipe={recipe}",
-            f"--home={home}",
-            f"--card={card}",
-            f"--gpus={gpus}",
-            f"--cpus={8 * gpus}",
-        ]
-        found = json.loads(nextscale("plan", *options, *(f"--set={one}" for one in settings), "--json"))
+        with redirect_stdout(StringIO()) as printed:
+            print_plan(recipe, settings, home, gpus, 8 * gpus, as_json=True, card=card)
+        found = json.loads(printed.getvalue())
         model = draft_with_fit(home, recipe, settings, has_gpu=True, gpus=gpus).recipe.model
 
     def sum_hours(prefix: str) -> float:
