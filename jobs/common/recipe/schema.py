@@ -68,7 +68,10 @@ def editor_schema() -> Schema:
         section = schema["$defs"].get(name, schema)
         section["required"] = [key for key in section["required"] if key not in keys]
     _accept_yaml_scalars(schema)
-    return schema
+    # A file that only chooses between two recipes has none of their sections.
+    chooses = {"properties": {"fit": {"type": "object", "required": ["choose"]}}, "required": ["fit"]}
+    required = schema.pop("required")
+    return schema | {"if": chooses, "else": {"required": required}}
 
 
 def _accept_yaml_scalars(node: Any) -> None:

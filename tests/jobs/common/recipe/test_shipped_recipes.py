@@ -6,10 +6,9 @@ from pathlib import Path
 
 import pytest
 from tests.published import SD_VAE
-from tests.shipped_recipes import list_required_settings
+from tests.shipped_recipes import UNIFIED, list_required_settings
 
-from nextscale.infra.config.yaml_model import load_yaml_model
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.recipe import read_recipe
 from nextscale.jobs.plan.estimate.network_sizes import tokenizer_shapes
 from nextscale.model.scales import level_schedules
 from nextscale.model.text import load_text_tokenizer
@@ -18,7 +17,7 @@ from nextscale.pipelines.cli.run import FROM_SCRATCH
 from nextscale.pipelines.workspace.drafting import SHIPPED, draft, shipped_recipes
 
 RECIPES = list(shipped_recipes())
-WITH_AUTOENCODER = ("photos", "unified")
+WITH_AUTOENCODER = ("photos", *UNIFIED)
 
 
 def test_from_scratch_the_demo_needs_no_trained_model(tmp_path: Path) -> None:
@@ -43,8 +42,8 @@ def test_a_recipe_loads_and_fits_its_published_autoencoder(published, name: str,
 
 
 def check_recipe_fits_together(name: str, tmp_path: Path) -> None:
-    recipe = load_yaml_model(Recipe, str(SHIPPED / f"{name}.yaml"), list_required_settings(name))
-    assert recipe.name == name
+    recipe = read_recipe(str(SHIPPED / f"{name}.yaml"), list_required_settings(name))
+    assert recipe.name == ("unified" if name in UNIFIED else name)
     if name in ("scenes-crowded", "scenes-moves"):  # they continue exports, with the shapes of `builtin`
         recipe = draft(str(tmp_path), name, ["tokenizer.pretrained=builtin"]).recipe
     tokenizer = tokenizer_shapes(recipe)
@@ -69,4 +68,6 @@ def check_recipe_fits_together(name: str, tmp_path: Path) -> None:
         assert stage.packing.max_tokens > 2 * longest
         # A stage that is measured in tokens takes the fewest steps if every pack is full.
         steps = stage.steps or (stage.tokens or 0) / (stage.packs_per_step * stage.packing.max_tokens)
-        assert stage.epochs or stage.warmup_steps < steps
+        assert stage.epochs or stage.warmup_steps <= (
+            stage.readings.min_steps if stage.readings else steps - 1
+        )
