@@ -49,7 +49,7 @@ CHANGED_SINCE_0_5 = {
     "photos, cluster": "stages.pretrain.threads",
     "folder, cluster": f"{FOLDER_MODEL} levels tokenizer curation",
     "unified, cluster": "reinforcement.threads",
-    "unified, cluster, 256": "curation metrics reinforcement stages tokens.views.flip",
+    "unified, cluster, 256": "curation metrics reinforcement tokens.views.flip",
     "unified, cluster, cuda": "curation family_evaluation levels metrics model reinforcement stages "
     "tokens.device",
 }
@@ -82,7 +82,6 @@ CORRECTED = {
     # A setting replaces only its own value, and leaves the rest of the fit alone.
     "photos, the same cell": f"{QUALITY} {ON_A_CPU}",
     "photos, schedule": f"{QUALITY} {ON_A_CPU}",
-    "photos, gpu, preset": "model.sizes stages.pretrain",
     "photos, language model": ON_A_CPU,
     "folder, no padding": f"{FOLDER_MODEL} levels tokenizer curation",
     "folder, preset": FOLDER_MODEL,
@@ -168,6 +167,8 @@ def test_a_command_gives_the_recorded_recipe(recorded, tmp_path, name):
     recipe = execute(CASES[name][-1], restore(case["before"], tmp_path / case["home"]))
     corrected = [*CORRECTED.get(name, "").split(), *["format"] * (not case["before"])]
     corrected += CHANGED_SINCE_0_5.get(name, "").split()
+    if name == "photos, gpu, preset":  # In 0.4.0, the preset left out the larger model that later fits chose.
+        corrected.remove("model.sizes")
     defaulted = () if case["before"] else DEFAULTS_OF_FORMAT_3
     sections = {
         next((one for one in corrected if is_within(key, one)), key)
