@@ -90,9 +90,11 @@ def describe_usage(
     """Summarise how packs with the `wanted` tokens of each portion use the `available` ones."""
     shares = {name: tokens / sum(wanted.values()) for name, tokens in wanted.items()}
     own = [name for name in mixture if name not in rebalancing.fixed]
+    # A portion is also limited if it takes only a part of the weight that scarcer portions have given up.
+    gains = {name: shares[name] / mixture[name] for name in own}
     return Usage(
         shares=shares,
-        limited=[name for name in own if shares[name] < 0.999 * mixture[name] / sum(mixture.values())],
+        limited=[name for name in own if gains[name] < 0.999 * max(gains.values())],
         repeats={name: wanted[name] / available[name] for name in own},
         mean_repeats=sum(wanted[name] for name in own) / sum(available[name] for name in own),
     )

@@ -119,7 +119,7 @@ class Usage(Section):
     shares: dict[str, float]
     """Each portion's fraction of the tokens, after rebalancing."""
     limited: list[str]
-    """The portions whose share rebalancing has lowered."""
+    """The portions whose share is at the limit of rebalancing."""
     repeats: dict[str, float]
     """How often the packs hold the average record of each portion that is not fixed."""
     mean_repeats: float

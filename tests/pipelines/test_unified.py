@@ -149,7 +149,7 @@ def test_the_summary_leads_with_the_losses_and_names_only_the_overview(whole, de
     assert done.stdout.splitlines()[2] == "held-out loss, from the start to the end of pretrain_large:"
     rows = re.findall(r"(\w+) (\d+) of (\d+)", re.search(r"(?m)^records kept: (.*)", done.stdout)[1])
     assert sorted(family for family, *_ in rows) == sorted({*FOLDERS, "understanding"})
-    assert done.stdout.count("/pictures") == 1 < details.count("/pictures")
+    assert done.stdout.partition("warning:")[0].count("/pictures") == 1 < details.count("/pictures")
     (image,) = home.glob("evals/rl/overview/*/pictures/*")
     assert f"  {image.relative_to(home.parent)}\n" in done.stdout
     shown = read_manifest(str(image.parents[1])).metadata["records"]

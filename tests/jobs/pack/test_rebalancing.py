@@ -4,8 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nextscale.jobs.pack.mixture import rebalance
-from nextscale.jobs.pack.settings import Rebalancing
+from nextscale.jobs.pack.mixture import choose_tokens, describe_usage, rebalance
+from nextscale.jobs.pack.settings import Packing, Rebalancing
 
 PORTIONS = st.dictionaries(
     st.sampled_from("abcde"), st.tuples(st.integers(1, 10**9), st.floats(0.01, 10)), min_size=1
@@ -22,6 +22,14 @@ def test_no_portion_exceeds_the_limit_and_the_others_keep_their_proportions(port
     factors = [weights[one] / mixture[one] for one in weights if oversampling[one] < limit * (1 - 1e-6)]
     assert factors == pytest.approx(factors[:1] * len(factors))
     assert all(factor >= 1 - 1e-6 for factor in factors)
+
+
+def test_a_portion_that_reaches_the_limit_only_with_the_weight_of_another_counts_as_limited():
+    available, mixture = {"a": 1, "b": 20, "c": 79}, {"a": 0.5, "b": 0.3, "c": 0.2}
+    rebalancing = Rebalancing(max_oversampling=2)
+    wanted = choose_tokens(available, mixture, Packing(max_tokens=64, repeat_scarce=True), rebalancing)
+    usage = describe_usage(available, wanted, mixture, rebalancing)
+    assert (usage.shares, usage.limited) == (pytest.approx({"a": 0.02, "b": 0.4, "c": 0.58}), ["a", "b"])
 
 
 def test_a_single_record_gets_almost_nothing_unless_the_limit_is_off():

@@ -131,7 +131,7 @@ def test_a_server_that_never_answers_is_reported(monkeypatch):
 def test_the_fit_follows_the_gpus_of_the_nodes(forked_python, monkeypatch, tmp_path):
     with loopback_cluster(forked_python, cpus=0) as cluster:
         cluster.add_node(cpus=1, gpus=1)
-        one = fit(*cluster.settings)
+        one = fit(*cluster.settings, "model.pretrained=null")
         cluster.add_node(cpus=1, gpus=7)
         for name, value in (LOOPBACK | {"RAY_ADDRESS": cluster.address}).items():
             monkeypatch.setenv(name, value)
@@ -139,8 +139,8 @@ def test_the_fit_follows_the_gpus_of_the_nodes(forked_python, monkeypatch, tmp_p
     assert (count_workers(one), count_workers(eight)) == ({1}, {8})
     # Only a job server would run the jobs that ask for no GPU on its head node, which has none.
     assert (one.device, eight.device) == ("cuda", "auto")
-    for recipe in (one, eight):
-        assert (recipe.tokens.device, recipe.levels["large"].pixels) == ("cuda", 256**2)
+    for recipe, side in ((one, 256), (eight, 128)):  # One photo continues the base model, at its own size.
+        assert (recipe.tokens.device, recipe.levels["large"].pixels) == ("cuda", side**2)
     assert not (tmp_path / "home").exists()
 
 

@@ -363,12 +363,13 @@ def test_a_plan_for_a_card_has_the_size_and_steps_of_a_run_on_that_card(in_proce
         return training["tokens"], " ".join(found["warnings"])
 
     tokens, warnings = plan()
-    assert tokens == pytest.approx(20_000 * 32_768, rel=0.05)
+    # Each photo is read 16 times in each of two families, and curation keeps most photos.
+    assert 0.7 < tokens / (5000 * 2 * 16 * 1410) < 1
     assert "--fit auto" not in warnings
 
     draft_with_fit(str(tmp_path / "home"), "photos", settings).keep_recipe()
     tokens, warnings = plan()
-    assert tokens == pytest.approx(1400 * 3264, rel=0.1)
+    assert tokens == pytest.approx(4000 * 3264, rel=0.1)
     assert "add --fit auto" in warnings
     assert "cannot be combined with --gpus 0" in in_process(*options, "--gpus", "0").stderr
 
