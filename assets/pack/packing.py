@@ -84,7 +84,8 @@ def _settings(recipe: Recipe, stage: str) -> PackSettings:
     section, rebalancing = recipe.packed_stages[stage], None
     if section.readings:
         replayed = tuple(name for name in section.mixture if name not in recipe.stages[stage].mixture)
-        rebalancing = Rebalancing(max_oversampling=section.readings.max_oversampling, fixed=replayed)
+        limits = section.readings.limit_oversampling(recipe.stages[stage].portions)
+        rebalancing = Rebalancing(max_oversampling=limits, fixed=replayed)
     return PackSettings(
         stage_name=stage,
         mixture=section.mixture,

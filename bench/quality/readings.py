@@ -32,12 +32,15 @@ from nextscale.jobs.sample_data.example_data.edits import Photo, compute_edits
 STAGES = {"pretrain_small": 0.25, "pretrain_large": 0.75}
 """Each stage's fraction of the readings."""
 
-TRIALS: dict[str, dict[str, tuple[float, float | None]]] = {
-    "example": {"short": (2, 6), "default": (4, 12)},
-    "few-edits": {"default": (4, 12)},
-    "few-photos": {"default": (4, 12)},
+TRIALS = {
+    "example": {"short": (2, True), "one limit": (4, True)},
+    "few-edits": {"one limit": (4, True), "default": (4, False)},
+    "few-photos": {"default": (4, False)},
 }
-"""The mean and the greatest number of readings of each trial, by dataset. None switches the limit off."""
+"""Each dataset's trials: the mean readings, and whether every family may be read three times as often.
+
+By default, only the families of single photos may be read more often than the mean.
+"""
 
 _KINDS = (
     *("Fruit/Kiwi", "Fruit/Avocado", "Fruit/Mango", "Fruit/Peach", "Fruit/Satsumas"),
@@ -81,15 +84,14 @@ def write_data(groceries: Path, folder: Path, photos: int, edits: int) -> None:
         (folder / f"edits/target/{number}.txt").write_text(edit.instruction, "utf-8")
 
 
-def train(home: Path, settings: Sequence[str], mean: float, limit: float | None) -> dict[str, Any]:
+def train(home: Path, settings: Sequence[str], mean: float, has_one_limit: bool) -> dict[str, Any]:
     """Train both stages in a home, and return their steps, their readings and each family's held-out loss."""
     for stage, fraction in STAGES.items():
-        own = {"mean": mean * fraction, "max": (limit or mean) * fraction, "rebalance": limit is not None}
-        # The trial of a longer training must not end at a CPU's limit.
-        own |= {"max_steps": 1000} if mean > 4 else {}
+        key = f"stages.{stage}.readings"
         settings = [
             *settings,
-            *(f"stages.{stage}.readings.{key}={json.dumps(one)}" for key, one in own.items()),
+            f"{key}.mean={mean * fraction}",
+            *[f"{key}.max={3 * mean * fraction}"] * has_one_limit,
         ]
     options = ["--recipe=unified", f"--home={home}", "--select=evaluation/pretrain_large/families", "--json"]
     result = json.loads(nextscale("run", *options, *(f"--set={one}" for one in settings)))
@@ -116,8 +118,8 @@ def train(home: Path, settings: Sequence[str], mean: float, limit: float | None)
 def run_trials(name: str, folder: Path, settings: Sequence[str]) -> dict[str, Any]:
     """Run a dataset's trials, and score their results and the base's on the same examples and seeds."""
     home, found = folder / f"home-{name}", {}
-    for trial, (mean, limit) in TRIALS[name].items():
-        found[trial] = kept(folder, f"{name}-{trial}", partial(train, home, settings, mean, limit))
+    for trial, (mean, has_one_limit) in TRIALS[name].items():
+        found[trial] = kept(folder, f"{name}-{trial}", partial(train, home, settings, mean, has_one_limit))
     models = {"base": BASE} | {trial: one.pop("export") for trial, one in found.items()}
     results = {trial: generate_results(home, model) for trial, model in models.items()}
     draw_sheet(results).save(folder / f"{name}.jpg", quality=88)

@@ -60,11 +60,12 @@ def rebalance(
         return mixture
     own = [name for name in mixture if name not in rebalancing.fixed]
     left = unlimited = sum(mixture[name] for name in own)
-    per_token = rebalancing.max_oversampling * left / sum(available[name] for name in own)
+    per_token = left / sum(available[name] for name in own)
+    limits = {name: rebalancing.max_oversampling[name] * per_token * available[name] for name in own}
     weights = dict(mixture)
     # The scarcest portion comes first, because the weight that it gives up can push the next over the limit.
-    for name in sorted(own, key=lambda name: available[name] / mixture[name]):
-        weights[name] = min(per_token * available[name], mixture[name] * left / unlimited)
+    for name in sorted(own, key=lambda name: limits[name] / mixture[name]):
+        weights[name] = min(limits[name], mixture[name] * left / unlimited)
         left, unlimited = left - weights[name], unlimited - mixture[name]
     return weights
 

@@ -107,8 +107,8 @@ class Packing(Section):
 class Rebalancing(Section):
     """The limit with which packing keeps a stage with `readings` from reading a small family too often."""
 
-    max_oversampling: float | None
-    """The limit on a portion's share of the mixture, divided by its share of the data. None: no limit."""
+    max_oversampling: dict[str, float] | None
+    """Each portion's limit on its share of the mixture, divided by its share of the data. None: no limit."""
     fixed: tuple[str, ...] = ()
     """The portions that are not the user's records, such as replay images. They keep their share."""
 

@@ -55,8 +55,8 @@ def report_readings(name: str, stage: Stage, packs: Mapping[str, Any]) -> Readin
         shares = ", ".join(f"{family} gets only {usage.shares[family]:.1%}" for family in usage.limited)
         lines.append(f"{shares} of the tokens, so that so few records are not read too often ({key}.max)")
     # On very little data, the recipe's own `min_steps` asks for more readings, which is no surprise.
-    limit = readings.max * max(1.0, readings.min_steps / wanted) * _ROUNDING
-    overfitted = {family: one for family, one in times.items() if one > limit}
+    slack = max(1.0, readings.min_steps / wanted) * _ROUNDING
+    overfitted = {family: one for family, one in times.items() if one > slack * readings.get_limit(family)}
     return ReadingReport(steps, times, lines, list(_warn(name, stage, readings, overfitted)))
 
 
@@ -74,13 +74,13 @@ def _warn(name: str, stage: Stage, readings: Readings, overfitted: Mapping[str, 
         remedies = []
         if stage.has_explicit_length:
             remedies.append("train for fewer steps")
-        elif readings.mean > readings.max:
+        elif readings.mean > readings.get_limit(family):
             remedies.append(f"lower stages.{name}.readings.mean")
         if len(stage.portions) > 1:
             remedies.append(f"lower stages.{name}.mixture.{family}")
         yield (
             f"{name} reads each {family} record {_format(times)} times, which may overfit that data "
-            f"(stages.{name}.readings.max is {readings.max:g}). To avoid it, "
+            f"(stages.{name}.readings allows {readings.get_limit(family):g}). To avoid it, "
             f"{' or '.join(remedies or ['add data'])}"
         )
 

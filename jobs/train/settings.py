@@ -19,6 +19,7 @@ from nextscale.jobs.tokenize.tokenizer.settings import Level
 from nextscale.jobs.train.optimizer_settings import OPTIMIZERS, OptimizerName
 
 Probability = Annotated[float, Field(ge=0, le=1)]
+_Times = Annotated[float, Field(gt=0, le=1e6)]
 
 
 class Change(Section):
@@ -48,11 +49,12 @@ class Readings(Section):
     the previous stage has not read. Replay images do not count as records.
     """
 
-    mean: float = Field(gt=0, le=1e6)
+    mean: _Times
     """How often the average record is read, weighted by its tokens. The mixture reads some families more."""
-    max: float = Field(gt=0, le=1e6)
+    max: _Times | dict[str, _Times]
     """How often the records of any one family may be read.
 
+    A mapping such as `{t2i: 12}` gives the limit by the name in `mixture`, and limits the others to `mean`.
     Packing lowers the weight of a family that would be read more often, and gives the rest to the others. A
     longer training than `mean` asks for raises the readings of all families in proportion.
     """
@@ -66,10 +68,17 @@ class Readings(Section):
     It becomes false if `--set`, a variant or the web UI gives another weight above 0 in `mixture`.
     """
 
-    @property
-    def max_oversampling(self) -> float | None:
-        """The limit on a family's share of the mixture, divided by its share of the data. None: no limit."""
-        return max(1.0, round(self.max / self.mean, 6)) if self.rebalance else None
+    def get_limit(self, name: str) -> float:
+        """Return how often the records of a family, or of another name in the mixture, may be read."""
+        return self.max.get(name, self.mean) if isinstance(self.max, dict) else self.max
+
+    def limit_oversampling(self, names: Collection[str]) -> dict[str, float] | None:
+        """Return each name's limit on its share of the mixture, divided by its share of the data.
+
+        The result is None without `rebalance`. No limit is below 1, so the limits can always be met.
+        """
+        ratios = {name: max(1.0, round(self.get_limit(name) / self.mean, 6)) for name in names}
+        return ratios if self.rebalance else None
 
     def count_steps(self, steps_per_reading: float) -> int:
         """Return the number of steps for `mean` readings, before `min_steps` and `max_steps` apply."""

@@ -49,7 +49,7 @@ replay:                 # the model's own samples, against catastrophic forgetti
 
 stages:
   finetune:
-    readings: {mean: 8, max: 24, min_steps: 250, max_steps: 5000}   # a model may recommend other min_steps
+    readings: {mean: 8, max: {t2i: 24}, min_steps: 250, max_steps: 5000}   # a model may recommend other min_steps
     packs_per_step: 2
     workers: 2
     # learning_rate: 1.5e-3   # by default from the model's width: this for `builtin`, 2e-5 for a 7B

@@ -75,7 +75,8 @@ model:
 stages:                # on Ray Train, with DeepSpeed
   pretrain_small:
     level: large
-    readings: {mean: 1, max: 3, min_steps: 10, max_steps: 2000}   # of the average record, and of any family
+    # Only single photos vary between readings (`tokens.views`), so other families are limited to the mean.
+    readings: {mean: 1, max: {t2i: 3, understanding: 3}, min_steps: 10, max_steps: 2000}
     packs_per_step: 2
     workers: 2
     optimizer: sharded_muon
@@ -96,7 +97,7 @@ stages:                # on Ray Train, with DeepSpeed
       min_balance: 0
   pretrain_large:
     level: large
-    readings: {mean: 3, max: 9, min_steps: 20, max_steps: 6000}   # more would memorise a small dataset
+    readings: {mean: 3, max: {t2i: 9, understanding: 9}, min_steps: 20, max_steps: 6000}
     packs_per_step: 2
     workers: 2
     optimizer: sharded_muon

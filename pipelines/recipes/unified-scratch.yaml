@@ -74,7 +74,8 @@ model:
 stages:                # on Ray Train, with DeepSpeed
   pretrain_small:
     level: small
-    readings: {mean: 12, max: 36, min_steps: 100, max_steps: 25000}   # of the average record, and of any family
+    # Only single photos vary between readings (`tokens.views`), so other families are limited to the mean.
+    readings: {mean: 12, max: {t2i: 36, understanding: 36}, min_steps: 100, max_steps: 25000}
     packs_per_step: 2
     workers: 2
     optimizer: sharded_muon
@@ -92,7 +93,7 @@ stages:                # on Ray Train, with DeepSpeed
       min_balance: 0
   pretrain_large:
     level: large
-    readings: {mean: 14, max: 42, min_steps: 300, max_steps: 100000}
+    readings: {mean: 14, max: {t2i: 42, understanding: 42}, min_steps: 300, max_steps: 100000}
     packs_per_step: 2
     workers: 2
     optimizer: sharded_muon

@@ -425,7 +425,7 @@ class _Flow:
         if not available:
             return None
         mixture = {one: own.mixture[one] for one in available}
-        rebalancing = Rebalancing(max_oversampling=stage.readings.max_oversampling)
+        rebalancing = Rebalancing(max_oversampling=stage.readings.limit_oversampling(mixture))
         wanted = choose_tokens(available, mixture, stage.packing, rebalancing)
         tokens = sum(wanted.values()) * (1 - stage.packing.held_out)
         # Replay images fill their share of every pack.

@@ -198,7 +198,12 @@ def test_a_small_family_is_packed_only_as_often_as_the_limit_allows(
 ) -> None:
     folders = [write_tokens("d0", [list(range(200, 300))]), write_tokens("all", [[7, 8, 9]], "text", None)]
     options = {"mixture": {"t2i": 1, "text": 1}, "repeat_scarce": True}
-    manifest = pack(folders, tmp_path / "out", rebalancing=Rebalancing(max_oversampling=limit), **options)
+    manifest = pack(
+        folders,
+        tmp_path / "out",
+        rebalancing=Rebalancing(max_oversampling=limit and {"t2i": limit, "text": limit}),
+        **options,
+    )
     rows, usage = catalogue(tmp_path / "out"), manifest.metadata["usage"]
     mean = sum(row["tokens"] * len(row["packs"]) for row in rows) / sum(row["tokens"] for row in rows)
     times = np.mean([len(row["packs"]) for row in rows if row["portion"] == "text"])

@@ -111,13 +111,14 @@ def test_both_recipes_curate_alike_and_have_the_same_assets(draft):
     ],
 )
 def test_a_chosen_mixture_wins_over_the_limit(draft, settings, is_limited):
-    recipe = draft(*(f"stages.pretrain_large.{one}" for one in settings)).recipe
+    recipe = draft("sources.edit.uri=edits", *(f"stages.pretrain_large.{one}" for one in settings)).recipe
     limits = {
         one.key: one.settings(recipe, None).rebalancing.max_oversampling
         for one in job_assets(recipe)
         if one.key.startswith("packs/")
     }
-    assert limits == {"packs/pretrain_small": 3, "packs/pretrain_large": 3 if is_limited else None}
+    assert limits["packs/pretrain_small"] == {"t2i": 3, "understanding": 3, "edit": 1}
+    assert (limits["packs/pretrain_large"] is not None) == is_limited
 
 
 def test_the_mixture_of_a_variant_or_of_the_launch_form_wins_too(draft, tmp_path):
