@@ -130,8 +130,8 @@ def run_trials(name: str, folder: Path, settings: Sequence[str]) -> dict[str, An
     }
 
 
-def main(example: Path, groceries: Path, folder: Path) -> None:
-    """Write the datasets, run all trials, and write the result file."""
+def main(example: Path, groceries: Path, folder: Path, datasets: Sequence[str]) -> None:
+    """Write the datasets, run the trials of the named ones, and write the result file."""
     folder = folder.resolve()
     sources = {
         "example": [f"sources.{family}.uri={example.resolve() / own}" for family, own in FOLDERS.items()]
@@ -145,6 +145,7 @@ def main(example: Path, groceries: Path, folder: Path) -> None:
     figures = {
         name: kept(folder, name, partial(run_trials, name, folder, [*own, "family_evaluation.examples=1"]))
         for name, own in sources.items()
+        if name in datasets
     }
     write_result("readings", figures, ["torch", "diffusers", "transformers"])
 
@@ -153,4 +154,5 @@ if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
     for argument in ("example", "groceries", "folder"):
         parser.add_argument(argument, type=Path)
+    parser.add_argument("--datasets", nargs="+", choices=TRIALS, default=list(TRIALS))
     main(**vars(parser.parse_args()))
