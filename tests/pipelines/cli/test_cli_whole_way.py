@@ -409,7 +409,7 @@ def test_a_benchmark_follows_the_stages_and_warns_of_a_fall(
     assert re.search(
         r"\n  edits: Overall 1.00 .*; 1 of 4 images have no score; judge: .*; not comp", done.stdout
     )
-    assert re.search(r"\nt2i +60 +\d+ +\d+ +0 +images +t2i/captioned", done.stdout)
+    assert re.search(r"\nrecords kept: t2i \d+ of 60\b", done.stdout)
     assert "run the rest: " in done.stdout
     with begin(str(copy), None).open_instance() as instance, open_site(str(copy), instance) as site:
         check = dg.AssetCheckKey(dg.AssetKey(["evaluation", "pretrain_256", "edits"]), "no_regression")
