@@ -284,7 +284,7 @@ class Checkpoints:
             raise
 
     def _remove_old(self, last: int, metrics: pa.Table) -> None:
-        """Remove all checkpoints except the newest, the best, the `protected` and those that `keeps` selects.
+        """Remove old checkpoints, except the best one and the steps that `protected` or `keeps` selects.
 
         If the checkpoint of step `last` could not be written, only one recent checkpoint is kept, to free
         space for the next.

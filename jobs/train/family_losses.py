@@ -74,7 +74,7 @@ class Measurement(BaseModel):
     """The loss of each document, in the order of the documents' hashes."""
 
     def is_clearly_above(self, best: Measurement) -> bool:
-        """Return whether this loss is higher than that of `best`, on the same documents, beyond noise.
+        """Return whether this loss exceeds the loss of `best` on the same documents, beyond noise.
 
         The rise must have a minimum size. A paired t-test must also confirm it, or more than half of the
         documents must show a large rise. The t-test alone would miss a large but uneven rise in a few

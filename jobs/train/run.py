@@ -329,7 +329,7 @@ class _Trainer:
         return rows
 
     def _start_watch(self, done: int) -> None:
-        """Give the watch the losses up to the restored checkpoint, or else those of the current weights."""
+        """Restore the held-out losses of the loaded checkpoint, or else measure the current weights."""
         run, is_first = self.checkpoints.loaded_run, self._world.rank == 0
         is_resumed = self._world.from_first(bool(is_first and run and self._watch.resume(run, done)))
         if not is_resumed and done < self._stage.steps:
@@ -510,7 +510,7 @@ def _find_first_position(task: Task[TrainSettings], packs: int) -> int:
 
 
 def _find_start(task: Task[TrainSettings]) -> Source:
-    """Identify the weights that a stage starts from: those of an earlier training, or a base model."""
+    """Identify the earlier training or the base model whose weights a stage starts from."""
     settings = task.settings
     for key, folders in task.inputs.items():
         if key.startswith("training/"):

@@ -160,7 +160,7 @@ class Draft:
         )
 
     def _list_chosen_keys(self) -> list[str]:
-        """Return the keys that the user has set, without weights that equal those of the other layers."""
+        """Return the keys that the user has set, except mixture weights that the user left unchanged."""
         keys = (one.key for one in _join(self._list_user_layers()))
         return [key for key in keys if ".mixture" not in key or self.find_changed([key])]
 

@@ -23,7 +23,7 @@ from nextscale.model.memory import GIB
 from nextscale.model.meta_init import init_on_meta
 
 UNKNOWN_BYTES = 5 * GIB
-"""The assumed GPU memory of a reward of unknown size: that of both towers of SigLIP2-SO400M in fp32."""
+"""The assumed GPU memory of a reward of unknown size. Both towers of SigLIP2-SO400M fit in it in fp32."""
 
 _BYTES_PER_PARAMETER, _BATCH_BYTES = 4.5, GIB / 4
 """The bytes for each fp32 weight with its share of the activations, and the further bytes of a small batch.
