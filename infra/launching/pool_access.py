@@ -52,10 +52,8 @@ class _LocalPool(WorkerPool):
 
     def _keep_maintaining(self, session: str) -> None:
         while not self._closed.wait(_MAINTENANCE_SECONDS):
-            if self.is_empty():
+            if self.is_empty() or not ray.is_initialized() or own_ray() != session:
                 continue
-            if not ray.is_initialized() or own_ray() != session:
-                return
             with suppress(ray.exceptions.RayError):
                 self.maintain(math.inf)
 
@@ -97,6 +95,8 @@ def call_pool(
     """
     if session := own_ray():
         with _lock:
+            for ended in _local_pools.keys() - {session}:
+                _local_pools.pop(ended).close()
             pool = _local_pools[session] = _local_pools.get(session) or _LocalPool(session)
         return method(pool, *arguments, **keywords)
     context = ray.get_runtime_context()

@@ -78,7 +78,10 @@ def blocked_drop(folder):
     threads = ThreadPoolExecutor()
     drop = threads.submit(run_drop, folder / "out", "stage", 1, [str(gate)])
     wait_until(lambda: any(folder.glob("gate.*")), "the unit to begin")
-    yield drop, gate, int(next(folder.glob("gate.*")).suffix[1:])
+    try:
+        yield drop, gate, int(next(folder.glob("gate.*")).suffix[1:])
+    finally:  # After a failed assertion, the unit would block the test for ever.
+        os.close(os.open(gate, os.O_RDWR))
 
 
 def test_a_worker_loads_its_model_once_for_all_drops_of_a_stage(any_ray, tmp_path):
@@ -102,7 +105,9 @@ def test_stages_that_each_want_the_whole_cluster_take_turns(shared_ray, tmp_path
 
 def test_a_training_gets_the_cores_of_a_job_that_has_more_units(shared_ray, tmp_path):
     cores = int(ray.cluster_resources()["CPU"])
-    with blocked_drop(tmp_path) as (drop, gate, process), ThreadPoolExecutor() as threads:
+    with ThreadPoolExecutor() as threads, blocked_drop(tmp_path) as (drop, gate, process):
+        # Ray reports its free resources with a delay, and the training would then see no need to ask for room.
+        wait_until(lambda: ray.available_resources().get("CPU", 0) == cores - 1, "Ray to count the busy core")
         queued = threads.submit(run_drop, tmp_path / "next", "stage", 1)
         room = threads.submit(find_room, Team(cores, cores, 0.0), print)
         probe = Demand(Shape(None), None, 1, 1)

@@ -159,6 +159,16 @@ def test_actors_do_not_wait_for_ever(tmp_path: Path, monkeypatch: pytest.MonkeyP
     wait_for_exit([process], "the actor")
 
 
+def test_the_pool_is_maintained_again_after_ray_has_seemed_absent(tmp_path, monkeypatch):
+    (process,) = stage(tmp_path, "first", 1)
+    calls = []
+    with monkeypatch.context() as patch:
+        patch.setattr(ray, "is_initialized", lambda: calls.append(1))
+        wait_until(lambda: calls, "the pool to look for Ray")
+    monkeypatch.setattr("nextscale.infra.launching.worker_pool.IDLE_SECONDS", 0.0)
+    wait_for_exit([process], "the actor")
+
+
 def test_only_a_few_actors_wait(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("nextscale.infra.launching.worker_pool.MOST_IDLE", 1)
     stage(tmp_path, "first", 1, 1, workers=2)
