@@ -14,7 +14,6 @@ from typing import Any
 
 import torch
 from safetensors.torch import save
-from torch import Tensor
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
@@ -37,12 +36,11 @@ from nextscale.jobs.common.media.tensors import compute_dtype, computing_on
 from nextscale.jobs.common.runtime.prefetch import load_ahead, spare_cores
 from nextscale.jobs.common.runtime.units import release_idle_workers
 from nextscale.jobs.compat.legacy_trainings import continues_first_release
-from nextscale.jobs.pack.records import FAMILIES
 from nextscale.jobs.train.base_model import base_of
 from nextscale.jobs.train.ceiling import LossCeiling
 from nextscale.jobs.train.checkpoints import KEPT, best_step, read_resumed
 from nextscale.jobs.train.document_losses import MOST_HELD_OUT as MOST_HELD_OUT
-from nextscale.jobs.train.document_losses import DocumentLoss, hash_document, publish_document_losses
+from nextscale.jobs.train.document_losses import DocumentLoss, publish_document_losses
 from nextscale.jobs.train.engine import original_linear, start_engine
 from nextscale.jobs.train.family_losses import Source
 from nextscale.jobs.train.harness import run_loop
@@ -63,7 +61,6 @@ from nextscale.jobs.train.out_of_memory import for_stage
 from nextscale.jobs.train.pack_shuffle import POSITIONS, find_first_position
 from nextscale.jobs.train.publish import (
     METRICS,
-    OF_FAMILY,
     Row,
     commit_training,
     finish_training,
@@ -84,6 +81,7 @@ from nextscale.jobs.train.settings import (
 )
 from nextscale.jobs.train.so_far import measurements, name_of, training_of
 from nextscale.jobs.train.start import first_checkpoint, start_model
+from nextscale.jobs.train.step_losses import average_losses, list_document_losses
 from nextscale.jobs.train.tensor_shards import NamedTensor
 from nextscale.jobs.train.world import Ending, PastMetrics, SharedError, World
 from nextscale.model.hub import PIN
@@ -363,7 +361,8 @@ class _Trainer:
         limit = most_norm if stage.learning_rate else -1.0
         reports, norm = self._engine.update(packed, total_weight, rate, limit)
         row = {"step": step + 1, "weight": total_weight, "learning_rate": rate, "gradient_norm": norm}
-        row |= self._losses(data, reports) | self._expert_loads(reports)
+        row |= average_losses(self._world, data, reports, self.model.config.max_scales)
+        row |= self._expert_loads(reports)
         is_checkpoint = is_saved(step, stage.steps, stage.checkpoint_every, self.checkpoints)
         if self._samples:
             self._samples.after_step(step + 1, self.model, is_checkpoint)
@@ -381,13 +380,9 @@ class _Trainer:
         """Return the mean held-out losses, and each document's family and losses, over all processes."""
         batches = self._held_out_loader.batches(self._held_out)
         reports = self._engine.measure([batch.packed for batch in batches])
-        own = [
-            pair
-            for batch, report in zip(batches, _copy_to_cpu(reports), strict=True)
-            if report.weight_sum
-            for pair in zip(batch.families, _sum_by_document(batch, report), strict=True)
-        ]
-        return self._losses(batches, reports), [pair for some in self._world.gather(own) for pair in some]
+        own = list_document_losses(batches, reports)
+        means = average_losses(self._world, batches, reports, self.model.config.max_scales)
+        return means, [pair for some in self._world.gather(own) for pair in some]
 
     def _record_held_out(self, step: int, losses: Sequence[tuple[str, DocumentLoss]]) -> None:
         """Store and watch the held-out losses of a checkpoint. A full disk does not end the training."""
@@ -397,29 +392,6 @@ class _Trainer:
             self._world.log(f"the held-out losses by document were not stored ({error}); training continues")
         self._watch.observe(step, Source.of_training(self._task.output, [step]), losses)
         self.checkpoints.protected = self._watch.best_steps
-
-    def _losses(self, batches: Sequence[Batch], reports: Sequence[LossReport]) -> Row:
-        """Return the mean losses over all processes: overall, for text, per scale and per family.
-
-        Losses are in nats per token. Spare batches have no weight and are ignored. Groups without tokens are
-        omitted.
-        """
-        groups = self.model.config.max_scales + 1  # group 0 is text
-        sums_NFS = torch.zeros(2, len(FAMILIES), groups, dtype=torch.float64)  # losses, then tokens
-        total = torch.zeros(4, dtype=torch.float64)  # weighted loss, weight, positions, FLOPs
-        for batch, report in zip(batches, _copy_to_cpu(reports), strict=True):
-            packed, weight = batch.packed, float(report.weight_sum)
-            if not weight:
-                continue
-            supervised = packed.supervised.places_P
-            family_D = torch.tensor([FAMILIES.index(family) for family in batch.families])
-            group_P = family_D[packed.document_T[supervised]] * groups + packed.scale_T[supervised]
-            losses_P = report.losses_P.double()
-            for sums_FS, values_P in zip(sums_NFS, (losses_P, torch.ones_like(losses_P)), strict=True):
-                sums_FS.view(-1).index_add_(0, group_P, values_P)
-            loss = float(report.loss_sum)
-            total += torch.tensor([loss, weight, packed.spans[-1][1], batch.flops], dtype=torch.float64)
-        return _mean_losses(self._world.sum(sums_NFS), self._world.sum(total))
 
     def _expert_loads(self, reports: Sequence[LossReport]) -> Row:
         """Return the experts' load-balance metrics over all processes, if any, ignoring spare batches."""
@@ -528,40 +500,3 @@ def _read_earlier_metrics(start_from: str | None) -> list[Row]:
     run, steps = training_of(start_from)
     table = measurements(run) if run else None
     return to_rows(table)[: max(steps, default=None)] if table else []
-
-
-def _copy_to_cpu(reports: Sequence[LossReport]) -> list[LossReport]:
-    """Copy the losses of all reports to the CPU in one transfer, because each transfer waits for the GPU."""
-    rows = [torch.cat([one.loss_sum[None], one.weight_sum[None], one.losses_P]).detach() for one in reports]
-    copies = torch.split(torch.cat(rows).cpu(), [len(row) for row in rows])
-    return [LossReport(row[0], row[1], row[2:]) for row in copies]
-
-
-def _sum_by_document(batch: Batch, report: LossReport) -> list[DocumentLoss]:
-    """Sum the losses and count the supervised tokens of each document in a batch."""
-    packed, places_P, losses_P = batch.packed, batch.packed.supervised.places_P, report.losses_P.double()
-    is_image_P = (packed.scale_T[places_P] > 0).double()
-    weights = packed.weights_T[places_P].double(), is_image_P, 1 - is_image_P
-    values_PN = torch.stack(
-        [one_P for weights_P in weights for one_P in (losses_P * weights_P, weights_P)], 1
-    )
-    sums_DN = values_PN.new_zeros(len(batch.documents), values_PN.shape[1])
-    sums_DN.index_add_(0, packed.document_T[places_P], values_PN)
-    return [
-        DocumentLoss(hash_document(one), *sums)
-        for one, sums in zip(batch.documents, sums_DN.tolist(), strict=True)
-    ]
-
-
-def _mean_losses(sums_NFS: Tensor, total: Tensor) -> Row:
-    loss, weight, positions, flops = total.tolist()
-    # The backward pass takes twice the FLOPs of the forward pass.
-    row = {"loss": loss / weight, "tokens": positions, "flops": 3 * flops}
-    for scale, (loss, count) in enumerate(sums_NFS.sum(1).T.tolist()):
-        name = f"scale_{scale}" if scale else "text"
-        if count:
-            row |= {f"loss/{name}": loss / count, f"tokens/{name}": count}
-    for family, (loss, count) in zip(FAMILIES, sums_NFS.sum(2).T.tolist(), strict=True):
-        if count:
-            row[OF_FAMILY + family] = loss / count
-    return row
