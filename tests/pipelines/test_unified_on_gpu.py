@@ -2,9 +2,11 @@
 
 import pytest
 from tests.pretend_gpu_machine import pretend_gpu_machine
+from tests.published import SD_VAE
 from tests.unified_inputs import STAGES, name_sources, shrink_captioned_steps, write_unified_inputs
 
 import nextscale
+from nextscale.jobs.train.family_losses import read_family_losses
 
 pytestmark = pytest.mark.integration
 
@@ -33,3 +35,26 @@ def test_the_fit_for_a_gpu_runs_every_network_there_and_leaves_no_memory(tmp_pat
         ),
     }
     assert {key: counts.reserved_after for key, counts in jobs.items() if counts.reserved_after} == {}
+
+
+@pytest.mark.chaos
+def test_a_small_dataset_continues_the_base_on_a_gpu(published, tmp_path):
+    published(SD_VAE)
+    shrunken = write_unified_inputs(tmp_path) | shrink_captioned_steps(tmp_path)
+    # The base model, its tokenizer, its levels and the length of its training stay as the recipe has them.
+    kept = ("curation.", "vlm", "family_evaluation", "reinforcement.")
+    overrides = {key: value for key, value in shrunken.items() if key.startswith(kept)}
+    overrides |= name_sources(tmp_path, "t2i", "edit") | {"metrics": None, "evaluation.stages": []}
+    overrides |= {"tokens.views.count": 2, "tokens.batch_size": 4, "tokenizer_evaluation.pictures": 1}
+    overrides |= {"tokenizer.min_psnr": 0.01, "tokens.min_psnr": 0, "reinforcement.steps": 1}
+    with pretend_gpu_machine() as jobs:
+        project = nextscale.Project("unified", tmp_path / "home", overrides, fit=128)
+        project.build().require_whole()
+    assert project.recipe.model.pretrained.startswith("unified-base")
+    on_gpu = {key for key, counts in jobs.items() if counts.operators}
+    assert on_gpu >= {"tokens/t2i", "tokens/edit", *(f"training/{stage}" for stage in (*STAGES, "rl"))}
+    assert {key: counts.reserved_after for key, counts in jobs.items() if counts.reserved_after} == {}
+    (first,) = project.folders("training/pretrain_small")
+    photos = read_family_losses(first, 10**6)["t2i"]
+    assert photos.start.source.base.startswith("unified-base")
+    assert photos.latest.loss < photos.start.loss
