@@ -54,13 +54,15 @@ def rebalance(
     """Return the mixture's weights, lowered for portions that are too small for them.
 
     No portion gets more than `max_oversampling` times its share of the `available` tokens. The other portions
-    divide the rest in their own proportions, so the weights keep their sum.
+    divide the rest in their own proportions, so the weights keep their sum. If the limits are too low for
+    that, all of them are raised by the same factor.
     """
     if rebalancing is None or rebalancing.max_oversampling is None:
         return mixture
     own = [name for name in mixture if name not in rebalancing.fixed]
     left = unlimited = sum(mixture[name] for name in own)
-    per_token = left / sum(available[name] for name in own)
+    allowed = {name: rebalancing.max_oversampling[name] * available[name] for name in own}
+    per_token = left / min(sum(available[name] for name in own), sum(allowed.values()))
     limits = {name: rebalancing.max_oversampling[name] * per_token * available[name] for name in own}
     weights = dict(mixture)
     # The scarcest portion comes first, because the weight that it gives up can push the next over the limit.

@@ -38,7 +38,7 @@ class Source(BaseModel):
     steps: tuple[int, ...] = ()
     """The step of the training's checkpoint, or the steps of an average. Empty for its final model."""
     base: str | None = None
-    """The name of an exported base model. Without this and `training`, no command can name the weights."""
+    """The name of an exported base model. If `training` is None too, `--model` cannot select the weights."""
 
     @classmethod
     def of_training(cls, folder: str, steps: Sequence[int] = ()) -> Source:

@@ -49,23 +49,22 @@ def report_readings(name: str, stage: Stage, packs: Mapping[str, Any]) -> Readin
     wanted = readings.count_steps(packs["packs"] / stage.packs_per_step / usage.mean_repeats)
     key = f"stages.{name}.readings"
     listed = ", ".join(f"{family} {_format(one)}" for family, one in times.items())
-    bound = "" if stage.has_explicit_length else _describe_bound(key, steps, wanted)
+    bound = "" if stage.has_explicit_length else _describe_bound(key, readings, steps, wanted)
     lines = [f"readings of each record in {steps - stage.resumed_steps:,} steps: {listed}{bound}"]
     if usage.limited:
         shares = ", ".join(f"{family} gets only {usage.shares[family]:.1%}" for family in usage.limited)
-        lines.append(f"{shares} of the tokens, so that so few records are not read too often ({key}.max)")
+        lines.append(f"{shares} of the tokens, to stay within {key}.max")
     # On very little data, the recipe's own `min_steps` asks for more readings, which is no surprise.
     slack = max(1.0, readings.min_steps / wanted) * _ROUNDING
     overfitted = {family: one for family, one in times.items() if one > slack * readings.get_limit(family)}
     return ReadingReport(steps, times, lines, list(_warn(name, stage, readings, overfitted)))
 
 
-def _describe_bound(key: str, steps: int, wanted: int) -> str:
+def _describe_bound(key: str, readings: Readings, steps: int, wanted: int) -> str:
     if steps == wanted:
         return ""
-    return (
-        f". The data asks for {wanted:,}, but {key}.{'max' if steps < wanted else 'min'}_steps is {steps:,}"
-    )
+    bound = "min_steps" if wanted < steps == readings.min_steps else "max_steps"
+    return f". The data asks for {wanted:,}, but {key}.{bound} is {steps:,}"
 
 
 def _warn(name: str, stage: Stage, readings: Readings, overfitted: Mapping[str, float]) -> Iterator[str]:
@@ -76,7 +75,8 @@ def _warn(name: str, stage: Stage, readings: Readings, overfitted: Mapping[str, 
             remedies.append("train for fewer steps")
         elif readings.mean > readings.get_limit(family):
             remedies.append(f"lower stages.{name}.readings.mean")
-        if len(stage.portions) > 1:
+        # A weight that the user sets turns rebalancing off, which could raise the family's share.
+        if len(stage.portions) > 1 and not readings.rebalance:
             remedies.append(f"lower stages.{name}.mixture.{family}")
         yield (
             f"{name} reads each {family} record {_format(times)} times, which may overfit that data "

@@ -1,7 +1,7 @@
 """Generate sample images during a training: by the clock, and optionally at every checkpoint.
 
-Samples are not in the training's manifest, so their steps may differ from run to run. Only rank 0 samples. It
-uses no collective operation, so the other ranks need not know the schedule, and just wait in their next one.
+Samples are not in the training's manifest, so their steps may differ from run to run. Only rank 0 samples.
+The other ranks need not know the schedule: they wait for rank 0 in their next collective operation.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ Sampler = Callable[[NextScaleTransformer], dict[str, bytes]]
 """A function that generates sample images with a model, and returns PNG bytes keyed by prompt."""
 
 FIRST_SECONDS = 120.0
-"""The training time before the first samples. The clock also asks for none this close to the end."""
+"""The training time before the first samples. No samples are due this close to the end, either."""
 
 MAX_SECONDS = 1800.0
 """The interval at which the doubling of the intervals ends."""
@@ -50,7 +50,7 @@ class SampleSchedule:
         return seconds * (self._steps - step) >= FIRST_SECONDS * (step - last_step)
 
     def run(self, step: int, work: Callable[[], None], is_due: bool) -> None:
-        """Call `work`, which generates samples, and wait anew. Samples that were due double the interval."""
+        """Generate samples with `work`, and restart the timer. Samples that were due double the interval."""
         began = time.monotonic()
         work()
         self._last = step, time.monotonic()

@@ -75,9 +75,9 @@ class Readings(Section):
     def limit_oversampling(self, names: Collection[str]) -> dict[str, float] | None:
         """Return each name's limit on its share of the mixture, divided by its share of the data.
 
-        The result is None without `rebalance`. No limit is below 1, so the limits can always be met.
+        The result is None without `rebalance`.
         """
-        ratios = {name: max(1.0, round(self.get_limit(name) / self.mean, 6)) for name in names}
+        ratios = {name: max(1e-6, round(self.get_limit(name) / self.mean, 6)) for name in names}
         return ratios if self.rebalance else None
 
     def count_steps(self, steps_per_reading: float) -> int:
@@ -274,11 +274,18 @@ class Stage(Section):
                 raise ValueError(f"select.{name} needs a family: {', '.join(FAMILIES)}")
         if unknown := sorted(self.packing.repeats.keys() - self.mixture.keys()):
             raise ValueError(f"packing.repeats names {unknown[0]!r}, which is not in `mixture`")
+        if self.min_workers is not None and self.min_workers > self.workers:
+            raise ValueError(f"min_workers is above workers: {self.min_workers} and {self.workers}")
+        return self
+
+    @model_validator(mode="after")
+    def _check_length(self) -> Self:
         lengths = sum(map(bool, (self.steps, self.tokens, self.epochs)))
         if lengths > 1 or not (lengths or self.readings):
             raise ValueError("a stage needs one of steps, tokens and epochs, or else readings")
-        if self.min_workers is not None and self.min_workers > self.workers:
-            raise ValueError(f"min_workers is above workers: {self.min_workers} and {self.workers}")
+        limits = self.readings.max if self.readings and isinstance(self.readings.max, dict) else {}
+        if unknown := sorted(limits.keys() - {*FAMILIES, *self.mixture}):
+            raise ValueError(f"readings.max names {unknown[0]!r}, which is no family and not in `mixture`")
         return self
 
     @model_validator(mode="after")

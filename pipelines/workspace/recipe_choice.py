@@ -50,7 +50,12 @@ def open_choice(draft: Draft, read_shipped: Callable[[str], RecipeFile | None]) 
 
 
 def choose_recipe(draft: Draft, asked: str | None, has_gpu: bool | None, gpus: int | None) -> Draft:
-    """Give a draft the recipe that its data and its settings ask for. `draft_with_fit` has the arguments.
+    """Choose a draft's recipe from its data and settings, and return the draft with that recipe.
+
+    Args:
+        asked: the value of `--fit`, which makes the choice again. None keeps a stored choice.
+        has_gpu: whether to assume a GPU. None inspects the machines.
+        gpus: the number of GPUs to assume. None inspects the machines.
 
     Raises:
         UserError: the recipe is invalid.

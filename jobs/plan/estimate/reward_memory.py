@@ -36,7 +36,7 @@ KNOWN_ENCODERS = {
     "google/siglip-base-patch16-224": (93e6, 110e6),
     "hf-hub:timm/ViT-SO400M-16-SigLIP2-384": (428e6, 708e6),
 }
-"""The parameters of the vision and text towers of the shipped recipes' rewards, which so need no hub."""
+"""The sizes of the vision and text towers of the shipped rewards, in parameters, to plan without a hub."""
 
 
 def estimate_reward_bytes(

@@ -47,6 +47,16 @@ def test_a_single_record_gets_almost_nothing_unless_the_limit_is_off():
     assert rebalance(available, mixture, Rebalancing(max_oversampling=None)) == mixture
 
 
+def test_a_limit_below_the_mean_holds_if_the_other_portions_can_make_up_for_it():
+    available, mixture = {"t2i": 80, "edit": 20, "replay": 1}, {"t2i": 0.3, "edit": 0.3, "replay": 0.4}
+
+    def limit(**limits):
+        return rebalance(available, mixture, Rebalancing(max_oversampling=limits, fixed=("replay",)))
+
+    assert limit(t2i=3, edit=0.5) == pytest.approx({"t2i": 0.54, "edit": 0.06, "replay": 0.4})
+    assert limit(t2i=0.5, edit=0.5) == pytest.approx({"t2i": 0.48, "edit": 0.12, "replay": 0.4})
+
+
 def test_replay_keeps_its_share_and_does_not_count_as_data():
     available, mixture = {"t2i": 10, "replay": 1000}, {"t2i": 0.6, "replay": 0.4}
     assert (

@@ -31,11 +31,12 @@ def report(readings=(), **more):
     [
         ({}, {}, 100, ""),
         ({"min_steps": 300}, {}, 300, "asks for 100, but stages.sft.readings.min_steps is 300"),
+        ({"max_steps": 50}, {}, 50, "asks for 100, but stages.sft.readings.max_steps is 50"),
         (
-            {"max_steps": 50},
+            {"min_steps": 300, "max_steps": 200},
             {},
-            50,
-            "asks for 100, but stages.sft.readings.max_steps is 50",
+            200,
+            "asks for 100, but stages.sft.readings.max_steps is 200",
         ),
         ({"max_steps": 50}, {"steps": 75}, 75, ""),
         ({}, {"epochs": 1}, 50, ""),
@@ -52,7 +53,14 @@ def test_the_length_follows_the_data_between_its_bounds(readings, more, steps, r
 def test_explicit_steps_win_with_a_warning_about_the_family_that_they_overfit():
     (warning,) = report(steps=400).warnings
     assert warning.startswith("sft reads each edit record 48 times")
+    assert warning.endswith("train for fewer steps")
+    (warning,) = report({"rebalance": False}, steps=400).warnings
     assert warning.endswith("train for fewer steps or lower stages.sft.mixture.edit")
+
+
+def test_a_limit_for_a_misspelt_family_is_refused():
+    with pytest.raises(ValueError, match=r"readings\.max names 't2I'"):
+        report({"max": {"t2I": 9}})
 
 
 @given(st.integers(1, 12), st.integers(1, 5), st.integers(0, 12), st.integers(0, 40))
