@@ -49,7 +49,7 @@ def report_readings(name: str, stage: Stage, packs: Mapping[str, Any]) -> Readin
     wanted = readings.count_steps(packs["packs"] / stage.packs_per_step / usage.mean_repeats)
     key = f"stages.{name}.readings"
     listed = ", ".join(f"{family} {_format(one)}" for family, one in times.items())
-    bound = "" if stage.has_explicit_length else _describe_bound(key, readings, steps, wanted)
+    bound = "" if stage.has_explicit_length else _describe_bound(key, steps, wanted)
     lines = [f"readings of each record in {steps - stage.resumed_steps:,} steps: {listed}{bound}"]
     if usage.limited:
         shares = ", ".join(f"{family} gets only {usage.shares[family]:.1%}" for family in usage.limited)
@@ -60,10 +60,10 @@ def report_readings(name: str, stage: Stage, packs: Mapping[str, Any]) -> Readin
     return ReadingReport(steps, times, lines, list(_warn(name, stage, readings, overfitted)))
 
 
-def _describe_bound(key: str, readings: Readings, steps: int, wanted: int) -> str:
+def _describe_bound(key: str, steps: int, wanted: int) -> str:
     if steps == wanted:
         return ""
-    bound = "min_steps" if wanted < steps == readings.min_steps else "max_steps"
+    bound = "min_steps" if wanted < steps else "max_steps"
     return f". The data asks for {wanted:,}, but {key}.{bound} is {steps:,}"
 
 

@@ -106,7 +106,7 @@ def test_stages_that_each_want_the_whole_cluster_take_turns(shared_ray, tmp_path
 def test_a_training_gets_the_cores_of_a_job_that_has_more_units(shared_ray, tmp_path):
     cores = int(ray.cluster_resources()["CPU"])
     with ThreadPoolExecutor() as threads, blocked_drop(tmp_path) as (drop, gate, process):
-        # Ray reports its free resources with a delay, and the training would then see no need to ask for room.
+        # Ray reports its free resources with a delay, and the training would then not ask for room.
         wait_until(lambda: ray.available_resources().get("CPU", 0) == cores - 1, "Ray to count the busy core")
         queued = threads.submit(run_drop, tmp_path / "next", "stage", 1)
         room = threads.submit(find_room, Team(cores, cores, 0.0), print)

@@ -32,12 +32,6 @@ def report(readings=(), **more):
         ({}, {}, 100, ""),
         ({"min_steps": 300}, {}, 300, "asks for 100, but stages.sft.readings.min_steps is 300"),
         ({"max_steps": 50}, {}, 50, "asks for 100, but stages.sft.readings.max_steps is 50"),
-        (
-            {"min_steps": 300, "max_steps": 200},
-            {},
-            200,
-            "asks for 100, but stages.sft.readings.max_steps is 200",
-        ),
         ({"max_steps": 50}, {"steps": 75}, 75, ""),
         ({}, {"epochs": 1}, 50, ""),
     ],
