@@ -282,7 +282,8 @@ def read_gallery(visitor, model):
     return dict(re.findall(r'(?s)title="(\w+\.png)">.*?"words" dir="auto">(.*?)<', page))
 
 
-@pytest.mark.parametrize("seed", [0, *(pytest.param(seed, marks=pytest.mark.chaos) for seed in (1, 2))])
+@pytest.mark.chaos
+@pytest.mark.parametrize("seed", range(3))
 def test_a_home_stays_right_through_random_changes(tmp_path, seed):
     home = ChangingHome(tmp_path / "project", seed)
     changes = ["reject", "rewrite", *home.rng.sample(CHANGES, len(CHANGES))]

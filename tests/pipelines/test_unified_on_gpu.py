@@ -8,7 +8,7 @@ from tests.unified_inputs import STAGES, name_sources, shrink_captioned_steps, w
 import nextscale
 from nextscale.jobs.train.family_losses import read_family_losses
 
-pytestmark = pytest.mark.integration
+pytestmark = pytest.mark.chaos
 
 
 def test_the_fit_for_a_gpu_runs_every_network_there_and_leaves_no_memory(tmp_path):
@@ -37,7 +37,6 @@ def test_the_fit_for_a_gpu_runs_every_network_there_and_leaves_no_memory(tmp_pat
     assert {key: counts.reserved_after for key, counts in jobs.items() if counts.reserved_after} == {}
 
 
-@pytest.mark.chaos
 def test_a_small_dataset_continues_the_base_on_a_gpu(published, tmp_path):
     published(SD_VAE)
     shrunken = write_unified_inputs(tmp_path) | shrink_captioned_steps(tmp_path)
@@ -45,7 +44,7 @@ def test_a_small_dataset_continues_the_base_on_a_gpu(published, tmp_path):
     kept = ("curation.", "vlm", "family_evaluation", "reinforcement.")
     overrides = {key: value for key, value in shrunken.items() if key.startswith(kept)}
     overrides |= name_sources(tmp_path, "t2i", "edit") | {"metrics": None, "evaluation.stages": []}
-    overrides |= {"tokens.views.count": 2, "tokens.batch_size": 4, "tokenizer_evaluation.pictures": 1}
+    overrides |= {"tokens.views.count": 2, "tokens.batch_size": 4, "tokenizer_evaluation.pictures": 2}
     overrides |= {"tokenizer.min_psnr": 0.01, "tokens.min_psnr": 0, "reinforcement.steps": 1}
     with pretend_gpu_machine() as jobs:
         project = nextscale.Project("unified", tmp_path / "home", overrides, fit=128)

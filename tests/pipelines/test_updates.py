@@ -138,6 +138,7 @@ def test_automation_never_fits_and_labels_its_runs(home):
         assert len(instance.get_runs(dg.RunsFilter(tags=label))) == 2
 
 
+@pytest.mark.chaos
 def test_every_family_shares_its_images_and_has_the_documents_of_a_new_home(updated, home, tmp_path):
     stages = "t2i/captioned,edit/mixed,subject/confirmed,video/interleaved,understanding/dialogues"
     stages += ",understanding/written"

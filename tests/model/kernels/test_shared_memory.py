@@ -51,7 +51,7 @@ def test_the_attention_of_photos_uses_tensor_cores_in_bf16_only(photos, capabili
     assert [kernel["uses_tensor_cores"] for kernel in attention] == [expected] * 2  # forward and backward
 
 
-@pytest.mark.integration
+@pytest.mark.chaos
 def test_fp32_heads_of_128_fit_an_rtx_3090_only_with_our_options(run):
     case = {"capability": 86, "dtype": "float32", "width": 128}
     ours, defaults = measure(run, [case, case | {"defaults": True}])

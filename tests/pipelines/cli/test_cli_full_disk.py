@@ -147,6 +147,7 @@ print(database.execute("SELECT status FROM runs WHERE pipeline_name = 'my_job'")
 """
 
 
+@pytest.mark.chaos
 def test_a_read_only_disk_with_the_log_of_a_killed_run_is_read_completely(disk):
     with disk.start_run() as process:
         process.kill()

@@ -116,6 +116,7 @@ def test_a_single_launch_becomes_the_recipe_only_if_it_succeeds(home, click):
     assert resume(home).recipe.stages["finetune"].steps == 4
 
 
+@pytest.mark.chaos
 def test_an_experiment_on_other_data_leaves_the_project_fresh(home, in_process):  # noqa: F811
     refused = in_process("run", "--experiment", "--set=sources.t2i.uri=other")
     assert "cannot read sources.t2i from another place" in refused.stderr

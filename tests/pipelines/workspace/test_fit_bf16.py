@@ -93,6 +93,7 @@ def test_generating_in_bf16_warns_only_without_the_instructions(use_cpu, recwarn
 
 
 @pytest.mark.usefixtures("ray_session")
+@pytest.mark.chaos
 def test_a_home_in_bf16_moves_with_one_warning_and_gives_the_same_bytes(use_cpu, tmp_path, capfd):
     overrides = write_photos_inputs(tmp_path, 12, 64) | {
         "levels.photo.schedule": [1, 2, 4, 8],
