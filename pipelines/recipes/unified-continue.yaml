@@ -177,7 +177,7 @@ fit:
     all_gpus:          # one worker for each GPU, among which the fit splits each batch
       when: {device: cuda}
       values: {stages.pretrain_small.workers: $gpus, stages.pretrain_large.workers: $gpus, reinforcement.workers: $gpus}
-    cpu:               # two cores take about a quarter of an hour for a few hundred records
+    cpu:               # two cores take about 20 minutes for a few hundred records
       when: {device: cpu, cluster: false}
       values:
         curation.t2i.main_subject.max_images: 400   # the most typical ones
