@@ -9,7 +9,8 @@ import shlex
 import shutil
 from collections.abc import Mapping
 from contextlib import ExitStack
-from typing import get_origin
+from types import UnionType
+from typing import Union, get_args, get_origin
 
 import pytest
 import typer
@@ -95,7 +96,9 @@ def is_recipe_key(model, parts):
     field = model.model_fields.get(parts[0])
     if field is None:
         return False
-    rest = parts[2 if get_origin(field.annotation) in (dict, Mapping) else 1 :]
+    kinds = get_args(field.annotation) if get_origin(field.annotation) in (Union, UnionType) else ()
+    is_mapping = any(get_origin(one) in (dict, Mapping) for one in (field.annotation, *kinds))
+    rest = parts[2 if is_mapping else 1 :]
     return not rest or any(is_recipe_key(section, rest) for section in _models_in(field.annotation))
 
 
