@@ -89,7 +89,7 @@ fit:
     remote_gpus:        # `auto` would not start a cluster's GPU nodes, or would evaluate on its head node's CPU
       when: {remote_gpus: true}
       values: {device: cuda}
-    medium_model:       # a GPU can train a larger model, if there are photos for it
+    transformer:        # a GPU can train a larger model, if there are photos for it
       when: {device: cuda, min_records: 10000}
       assumes: [model.pretrained]   # the rule is left out if you change this key
       values:

@@ -27,7 +27,7 @@ from nextscale.model.transformer.layout import ImagePart, TextPart, pack
 from nextscale.model.transformer.positions import rotations
 from nextscale.pipelines.workspace.drafting import SHIPPED
 
-FOR_A_GPU = read_recipe(str(SHIPPED / "photos.yaml")).fit.rules["medium_model"].values
+FOR_A_GPU = read_recipe(str(SHIPPED / "photos.yaml")).fit.rules["transformer"].values
 LENGTH = FOR_A_GPU["stages.pretrain.packing.max_tokens"]
 CONFIG = replace(
     TransformerConfig.preset("tiny", text_vocabulary=256, codebook_size=512, codebook_width=16, end_id=0),
