@@ -92,7 +92,8 @@ class Base:
         if not self._has_text(text):
             what = f"{self.name} was trained with a different text tokenizer"
             raise UserError(what, self.setting, f"Set model.text_tokenizer to {self._source}")
-        same_width = config.codebook_width == sizes.codebook_width or self.has_semantic_codes_unlike(sizes)
+        widths = sizes.codebook_width, sizes.pixel_width
+        same_width = config.codebook_width in widths or self.has_semantic_codes_unlike(sizes)
         same_sizes = config.codebook_size == sizes.codebook_size and same_width
         with blame_setting(self.setting, "Export or download the model again"):
             if not same_sizes or (tokenizer and not self._has_codes(tokenizer)):
@@ -216,10 +217,11 @@ def base_of(stage_name: str, start_from: str | None, model: Model, weights: bool
 def _mean_cosine(one_VC: Tensor, other_VC: Tensor) -> float:
     """Return the mean cosine similarity of corresponding rows of two codebooks, after centring each codebook.
 
-    If `other_VC` has wider rows, only its last columns are compared: the pixel half of [semantic | pixel].
+    Of wider rows, only the last columns are compared: the pixel half of [semantic | pixel].
     Return 0 if the shapes still differ.
     """
-    other_VC = other_VC[:, -one_VC.shape[1] :]
+    width = min(one_VC.shape[1], other_VC.shape[1])
+    one_VC, other_VC = one_VC[:, -width:], other_VC[:, -width:]
     if one_VC.shape != other_VC.shape:
         return 0.0
     one_VC, other_VC = (rows.float() - rows.float().mean(0) for rows in (one_VC, other_VC))

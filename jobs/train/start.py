@@ -144,8 +144,11 @@ def _adapt_to_recipe(
     """Adapt the initial model to the recipe's image codebook and model configuration."""
     if base:
         tokenizer = task.inputs["tokenizer/joint"][0]
-        if base.has_semantic_codes_unlike(tokenizer_config(tokenizer)):
+        sizes = tokenizer_config(tokenizer)
+        if base.has_semantic_codes_unlike(sizes):
             model = model.with_pixel_codes(load_tokenizer(tokenizer).codebook())
+        elif model.config.codebook_width < sizes.codebook_width:
+            model = model.with_semantic_codes(load_tokenizer(tokenizer).codebook())
     return reconfigure_transformer(model, task.settings.model, task.seed)
 
 

@@ -26,7 +26,7 @@ _WAVES = 16
 
 They are enough to separate 16 rows or columns linearly.
 """
-_WINDOW_CELLS = 9
+WINDOW_CELLS = 9
 """The number of cells in a 3 x 3 neighbourhood."""
 
 
@@ -42,8 +42,8 @@ class ExtraInputs(nn.ModuleDict):
         codes, hidden = config.codebook_width, config.hidden
         widths = {
             "position": 4 * _WAVES,
-            "neighbours": _WINDOW_CELLS * codes,
-            "source": (_WINDOW_CELLS + 1) * codes,
+            "neighbours": WINDOW_CELLS * codes,
+            "source": (WINDOW_CELLS + 1) * codes,
         }
         self._of_cells = [name for name in config.extra_inputs if name in widths]
         self.widths = [widths[name] for name in self._of_cells]
@@ -122,7 +122,7 @@ def optional_source_features(sources: Sequence[Tensor | None], so_far_ICHW: Tens
     source is None gets zeros.
     """
     images, codes, height, width = so_far_ICHW.shape
-    found_IMF = so_far_ICHW.new_zeros(images, height * width, (_WINDOW_CELLS + 1) * codes)
+    found_IMF = so_far_ICHW.new_zeros(images, height * width, (WINDOW_CELLS + 1) * codes)
     for number, source_CHW in enumerate(sources):
         if source_CHW is not None:
             found_IMF[number] = source_features(source_CHW[None], so_far_ICHW[number, None])[0]
@@ -132,7 +132,7 @@ def optional_source_features(sources: Sequence[Tensor | None], so_far_ICHW: Tens
 def _contrasts(features_ICHW: Tensor) -> Tensor:
     """Return the difference between each cell and all cells of its 3 x 3 window: [I, M, 9 C]."""
     windows_IFM = unfold(pad(features_ICHW, (1, 1, 1, 1), mode="replicate"), 3)
-    return (windows_IFM - features_ICHW.flatten(2).repeat_interleave(_WINDOW_CELLS, dim=1)).mT
+    return (windows_IFM - features_ICHW.flatten(2).repeat_interleave(WINDOW_CELLS, dim=1)).mT
 
 
 def _waves(height: int, width: int, device: torch.device) -> Tensor:

@@ -1,12 +1,12 @@
 """Define the whole transformer: text and image inputs, the decoder, and one output head over both.
 
 Shapes: T positions of a pack, P supervised positions, I images, N tokens of an image, V codes, C width of a
-code's row, E hidden width, L layers, X experts.
+code's row, E hidden width, F input features, L layers, X experts.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Sequence
 from contextlib import nullcontext
 from dataclasses import replace
 from pathlib import Path
@@ -23,17 +23,24 @@ from nextscale.model.transformer.config import ExtraInput, Passes, TransformerCo
 from nextscale.model.transformer.cpu_training import in_loss
 from nextscale.model.transformer.decoder import Decoder
 from nextscale.model.transformer.experts import BALANCE_WEIGHT, balance, upcycled
-from nextscale.model.transformer.extra_inputs import ExtraInputs
+from nextscale.model.transformer.extra_inputs import WINDOW_CELLS, ExtraInputs
 from nextscale.model.transformer.layout import PADDING, PackedBatch
 from nextscale.model.transformer.lora import add_factors, merge_lora
 from nextscale.model.transformer.loss import LossReport, OutputHead, weighted_loss
-from nextscale.model.transformer.passes import PassInputs
+from nextscale.model.transformer.passes import PASS_WINDOW_CELLS, PassInputs
 from nextscale.model.transformer.positions import rotations
 from nextscale.model.transformer.visual import VisualEmbedding
 
 _INITIAL_STD = 0.02
 _EMBEDDING_STD = 0.5  # Smaller initial embeddings would be negligible next to unit-size image features.
 _CODE_ROW_LENGTH = 1.0
+_CODE_READERS = {
+    "visual.widen.weight": (1,),
+    "visual.extra.neighbours.0.weight": (WINDOW_CELLS,),
+    "visual.extra.source.0.weight": (1, WINDOW_CELLS),
+    "visual.passes.0.weight": PASS_WINDOW_CELLS,
+}
+"""The matrices that read code features, with the number of cells in each of the windows that they read."""
 
 
 class NextScaleTransformer(nn.Module):
@@ -324,6 +331,18 @@ class NextScaleTransformer(nn.Module):
         config = replace(self.config, codebook_width=width, extra_inputs=(), passes=1)
         return self._rebuild(config, kept | changed)
 
+    def with_semantic_codes(self, codebook_VC: Tensor) -> Self:
+        """Return a model that also reads a semantic half of each code, given the codebook of both branches.
+
+        The weights that read the new half start at zero, so the output stays the same if the pixel half does.
+        """
+        width, own = codebook_VC.shape[1], self.config.codebook_width
+        weights = self.state_dict() | {"visual.codebook.weight": codebook_VC.clone()}
+        for name, windows in _CODE_READERS.items():
+            if name in weights:
+                weights[name] = _widen_code_columns(weights[name], windows, own, width)
+        return self._rebuild(replace(self.config, codebook_width=width), weights)
+
     def with_config(self, config: TransformerConfig) -> Self:
         """Return a model with the same, shared weights, rebuilt with another configuration.
 
@@ -366,6 +385,18 @@ class NextScaleTransformer(nn.Module):
             model = cls(TransformerConfig.load(Path(folder)))
         load_weights(model, Path(folder), device, dtype)
         return model
+
+
+def _widen_code_columns(weight_EF: Tensor, windows: Sequence[int], width: int, new_width: int) -> Tensor:
+    """Add zero columns for new leading channels of the codes that a matrix reads.
+
+    The matrix reads one window after the other, each channel by channel. Any further columns are kept.
+    """
+    sizes = [width * cells for cells in windows]
+    *parts, rest_EF = torch.split(weight_EF, [*sizes, weight_EF.shape[1] - sum(sizes)], dim=1)
+    added = [(new_width - width) * cells for cells in windows]
+    widened = [nn.functional.pad(part_EF, (count, 0)) for part_EF, count in zip(parts, added, strict=True)]
+    return torch.cat([*widened, rest_EF], dim=1)
 
 
 def _initialise(module: nn.Module) -> None:

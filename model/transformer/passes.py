@@ -46,6 +46,8 @@ The neighbourhood must reach two cells, because the first four of 16 sampling pa
 """
 _COARSE_WINDOW = 3
 """The side of the square neighbourhood of coarser-scale features that `PassInputs` reads for each cell."""
+PASS_WINDOW_CELLS = (_COARSE_WINDOW**2, _WINDOW**2)
+"""The number of cells in each window of code features that `PassInputs` reads, in the order of its inputs."""
 
 
 @lru_cache(maxsize=1024)
@@ -81,7 +83,7 @@ class PassInputs(nn.Sequential):
 
     def __init__(self, config: TransformerConfig) -> None:
         codes, hidden = config.codebook_width, config.hidden
-        width = (_COARSE_WINDOW**2 + _WINDOW**2) * codes + _WINDOW**2 + _BAYER.size
+        width = sum(PASS_WINDOW_CELLS) * codes + _WINDOW**2 + _BAYER.size
         super().__init__(
             nn.Linear(width, hidden, bias=False), nn.GELU(), nn.Linear(hidden, hidden, bias=False)
         )

@@ -275,7 +275,7 @@ class _Generated(Section):
 
     @model_validator(mode="after")
     def _generator_has_options(self) -> Self:
-        later = [name for name in ("hold_out", "groups", "tasks") if getattr(self, name, None)]
+        later = [name for name in ("hold_out", "groups", "tasks", "alone") if getattr(self, name, None)]
         if self.generator == 1 and (later or isinstance(self, SceneVideosSource)):
             raise ValueError(f"{later[0] if later else 'scene_videos'} needs `generator: 2`")
         return self
@@ -331,6 +331,12 @@ class SceneAlbumsSource(Drawn):
     kind: Literal["scene_albums"] = "scene_albums"
     album_pictures: int = Field(default=5, ge=2, le=13)
     """The number of images per album."""
+    alone: bool = Field(default=False, exclude_if=not_)
+    """Show one shape per image, and give only its position and background in the caption.
+
+    A pair's instruction then does not name the shape, so a model must read it from the reference image. These
+    albums never show the combinations that `hold_out` keeps for tests.
+    """
 
 
 class SceneVideosSource(DrawnForTests):
@@ -339,9 +345,10 @@ class SceneVideosSource(DrawnForTests):
     kind: Literal["scene_videos"] = "scene_videos"
     shard_records: int = Field(default=50, ge=1)
     """The number of videos per shard."""
-    only: Literal["object"] | None = Field(default=None, exclude_if=is_none)
+    only: Literal["object", "step"] | None = Field(default=None, exclude_if=is_none)
     """The only kind of motion to generate. With `object`, one shape moves on a plain background, and the
-    camera is still. Null generates every kind.
+    camera is still. With `step`, that shape moves by one cell of the 3x3 grid in two seconds, so the text
+    determines the next frame. Null generates every kind but `step`.
     """
 
 

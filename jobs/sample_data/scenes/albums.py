@@ -3,6 +3,9 @@
 This shape is the album's *subject*. It keeps its kind, colour and size, while its position, its neighbours
 and the background change. The remaining images of the album do not show it. No other look (kind and colour)
 occurs twice in an album, so two of its images share either the subject or nothing.
+
+In albums of *lone* shapes, every image has one shape, and no caption says which. The pairs of such an album
+can only be solved by reading the reference image.
 """
 
 from __future__ import annotations
@@ -17,13 +20,18 @@ from nextscale.jobs.sample_data.scenes.draw import draw, png_bytes
 from nextscale.jobs.sample_data.scenes.sample import Sample
 from nextscale.jobs.sample_data.scenes.truth import Clause, Truth, truth_of
 from nextscale.jobs.sample_data.scenes.world import (
+    BACKGROUNDS,
+    CENTRES,
     COLORS,
     KINDS,
     SIZES,
     Scene,
     Scenes,
+    is_held_out,
+    place_name,
     random_for,
     sample_scene,
+    sample_shape,
 )
 
 MAX_PICTURES = 13
@@ -36,6 +44,9 @@ _OTHERS = 3
 """The number of looks (kind and colour) reserved for each image's shapes other than the subject."""
 _PICTURES_PER_STRANGER = 3
 
+UNNAMED = "a shape"
+"""The words for a subject whose kind and colour an instruction must not reveal."""
+
 Look = tuple[str, str]
 """A shape's appearance, as (kind, colour)."""
 
@@ -46,6 +57,8 @@ class AlbumTruth(BaseModel):
     model_config = ConfigDict(frozen=True, extra="forbid")
     scene: Truth
     subject: Clause
+    name: str | None = None
+    """The words with which instructions refer to the subject. None names its size, colour and kind."""
 
     @property
     def shows_subject(self) -> bool:
@@ -124,3 +137,37 @@ def make_album_sample(
     truth = AlbumTruth(scene=truth_of(scene), subject=Clause(kind=kind, color=color, size=album.size))
     text = truth.model_dump_json(by_alias=True, exclude_none=True)
     return Sample(png_bytes(draw(scene, size)), captions(scene, seed, index), text)
+
+
+def make_lone_sample(seed: int, index: int, pictures: int, size: int) -> Sample:
+    """Render image `index` of the albums of lone shapes, with its caption and its `AlbumTruth` as JSON.
+
+    The images of an album go through the grid's cells and the backgrounds in a random order, and skip the
+    cells in which their shape is held out.
+    """
+    number, position = divmod(index, pictures)
+    album, order = sample_album(seed, number, pictures), random_for("album places", seed, number)
+    cells = order.sample(range(len(CENTRES) ** 2), len(CENTRES) ** 2)
+    background = order.sample(list(BACKGROUNDS), len(BACKGROUNDS))[position % len(BACKGROUNDS)]
+    look = album.others[position] if position in album.strangers else album.look
+    rng = random_for("album picture", seed, index)
+    placed = (sample_shape(rng, look, album.size, cell) for cell in cells)
+    shapes = [shape for shape in placed if not is_held_out(*look, shape.x, shape.y)]
+    scene = Scene((shapes[position % len(shapes)],), background)
+    subject = Clause(kind=album.look[0], color=album.look[1], size=album.size)
+    truth = AlbumTruth(scene=build_lone_truth(scene), subject=subject, name=UNNAMED)
+    text = truth.model_dump_json(by_alias=True, exclude_none=True)
+    return Sample(png_bytes(draw(scene, size)), write_lone_caption(scene), text)
+
+
+def build_lone_truth(scene: Scene) -> Truth:
+    """Build the ground truth of a scene with one shape, including the shape's position."""
+    truth, (shape,) = truth_of(scene), scene.shapes
+    placed = truth.include[0].model_copy(update={"place": place_name(shape.x, shape.y)})
+    return truth.model_copy(update={"include": (placed,)})
+
+
+def write_lone_caption(scene: Scene) -> str:
+    """Write a caption that gives the position of a scene's only shape and the background, and nothing else."""
+    (shape,) = scene.shapes
+    return f"{UNNAMED} at the {place_name(shape.x, shape.y)} on a {scene.background} background"

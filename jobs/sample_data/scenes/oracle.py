@@ -51,7 +51,7 @@ class SceneOracle:
         except ValidationError:
             return None
         subject = second.subject
-        words = phrase(subject.kind or "shape", 1, subject.color or "", subject.size or "")
+        words = second.name or phrase(subject.kind or "shape", 1, subject.color or "", subject.size or "")
         return subject, words, first.subject == subject and first.shows_subject and second.shows_subject
 
     def sees(self, image: Image.Image, subject: Clause) -> bool:

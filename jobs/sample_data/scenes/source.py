@@ -77,7 +77,7 @@ def read(
     """
     # These imports are deferred, because discovery lists records without rendering any.
     from nextscale.jobs.sample_data.scenes import first_generator
-    from nextscale.jobs.sample_data.scenes.albums import make_album_sample
+    from nextscale.jobs.sample_data.scenes.albums import make_album_sample, make_lone_sample
     from nextscale.jobs.sample_data.scenes.captions import caption
     from nextscale.jobs.sample_data.scenes.sample import make_sample
     from nextscale.jobs.sample_data.scenes.texts import write_text
@@ -98,9 +98,8 @@ def read(
         elif isinstance(source, SceneVideosSource):
             yield _draw_video(place, index, source)
         elif isinstance(source, SceneAlbumsSource):
-            sample = make_album_sample(
-                source.seed, index, source.album_pictures, source.size, scenes, captions
-            )
+            album = source.seed, index, source.album_pictures, source.size
+            sample = make_lone_sample(*album) if source.alone else make_album_sample(*album, scenes, captions)
             group = f"{_world(source)}/{index // source.album_pictures:08d}"
             yield Record(place, sample.png, sample.caption, truth=sample.truth, group=group)
         else:
@@ -216,6 +215,6 @@ def _world(source: AnyScenes) -> str:
     album = f"/{source.album_pictures}" if isinstance(source, SceneAlbumsSource) else ""
     held_out = "/held-out" if isinstance(source, DrawnForTests) and source.hold_out else ""
     tasks = f"/{digest(source.tasks)[:8]}" if isinstance(source, SceneEditsSource) and source.tasks else ""
-    options = source.model_dump(include={"crowded", "groups", "only"})
+    options = source.model_dump(include={"alone", "crowded", "groups", "only"})
     more = "".join(f"/{name}-{value}" for name, value in options.items())
     return f"{source.kind}:{source.seed}/{source.size}{album}{held_out}{tasks}{more}"

@@ -21,6 +21,7 @@ from nextscale.jobs.sample_data.scenes.draw import place
 from nextscale.jobs.sample_data.scenes.truth import RELATIONS, groups_of, offsets
 from nextscale.jobs.sample_data.scenes.world import (
     BACKGROUNDS,
+    CENTRES,
     COLORS,
     MAX_SHAPES,
     Scene,
@@ -46,6 +47,9 @@ KEEP: dict[str, bool] = {
 }
 """Whether curation should keep each kind of motion, which is true if the scene itself changes."""
 
+STEP = "step"
+"""A kind of motion that is generated only on request: one shape moves to a neighbouring cell of the grid."""
+
 FPS = 8.0
 SECONDS = (2, 10)
 
@@ -59,6 +63,8 @@ _MIN_STEP, _MIN_SPEED = 0.25, 0.05
 
 Both are fractions of the image's side.
 """
+_STEP_TIMES = (0.125, 1.625)
+"""The times in seconds at which a step begins and ends, so the shape rests in the first and last frames."""
 _GAP = 0.02
 _NOISE, _FLICKER = 12.0, 0.25
 """The standard deviation of sensor noise on a 0..255 scale, and the fraction of brightness lost to flicker.
@@ -92,7 +98,7 @@ class Video:
     """
 
     motion: str
-    """The kind of motion, which is one of the keys of `KEEP`."""
+    """The kind of motion, which is `STEP` or one of the keys of `KEEP`."""
     seconds: float
     before: Scene
     after: Scene
@@ -107,7 +113,7 @@ class Video:
     @property
     def keep(self) -> bool:
         """Whether curation should keep the video, because its scene changes."""
-        return KEEP[self.motion]
+        return self.motion == STEP or KEEP[self.motion]
 
     def scene(self, time: float) -> Scene:
         """Return the scene at a time in seconds, with moving shapes at their interpolated positions."""
@@ -158,6 +164,8 @@ def sample_video(seed: int, index: int, motion: str | None = None) -> Video:
         video = replace(video, after=other, begin=at, end=at)
     elif "object" in motion:
         video = _add_moving_shapes(rng, video, 2 if motion == "objects" else 1)
+    elif motion == STEP:
+        video = _add_step(rng, video)
     camera = _camera(rng, motion)
     return replace(
         video, camera=camera, textured=camera != Camera() or motion == "shake" or rng.random() < 0.5
@@ -214,6 +222,23 @@ def _add_moving_shapes(rng: random.Random, video: Video, count: int) -> Video:
             shortest = min(steps[:count])
             moved = replace(moved, end=min(video.seconds, begin + shortest / _MIN_SPEED))
             if shortest >= _MIN_STEP and _shapes_stay_apart(moved):
+                return moved
+
+
+def _add_step(rng: random.Random, video: Video) -> Video:
+    """Return the shortest video of a new random scene in which one shape moves to a neighbouring cell."""
+    cell, (begin, end) = CENTRES[1] - CENTRES[0], _STEP_TIMES
+    while True:
+        scene = sample_scene(rng.getrandbits(31), 0)
+        shapes = list(scene.shapes)
+        number, (right, down) = rng.randrange(len(shapes)), rng.choice(list(RELATIONS.values()))
+        x, y = shapes[number].x + right * cell, shapes[number].y + down * cell
+        is_on_grid = max(abs(x - 0.5), abs(y - 0.5)) < 1.5 * cell
+        if is_on_grid and len(groups_of(scene)) == len(shapes) < MAX_SHAPES:
+            shapes[number] = put(shapes[number], x, y, _GAP)
+            after = replace(scene, shapes=tuple(shapes))
+            moved = replace(video, seconds=float(SECONDS[0]), before=scene, after=after, begin=begin, end=end)
+            if _shapes_stay_apart(moved):
                 return moved
 
 

@@ -161,15 +161,20 @@ def _place(rng: random.Random, looks: list[tuple[str, str]], arranged: bool) -> 
         size_of = {look: rng.choice(list(SIZES)) for look in dict.fromkeys(looks)}
     shapes: list[Shape] = []
     for look, cell in zip(looks, cells, strict=True):
-        side = SIZES[size_of[look]] * rng.uniform(1 - _SIZE_JITTER, 1 + _SIZE_JITTER)
-        row, column = divmod(cell, len(CENTRES))
-        x = _clamp_to_margin(CENTRES[column] + rng.uniform(-_CENTRE_JITTER, _CENTRE_JITTER), side, _MARGIN)
-        y = _clamp_to_margin(CENTRES[row] + rng.uniform(-_CENTRE_JITTER, _CENTRE_JITTER), side, _MARGIN)
-        shape = Shape(*look, size_of[look], x, y, side)
+        shape = sample_shape(rng, look, size_of[look], cell)
         if any(too_close(shape, other, _GAP) for other in shapes):
             return None
         shapes.append(shape)
     return tuple(shapes)
+
+
+def sample_shape(rng: random.Random, look: tuple[str, str], size: str, cell: int) -> Shape:
+    """Sample a shape of this (kind, colour) and size in a cell of the 3x3 grid, numbered row by row."""
+    side = SIZES[size] * rng.uniform(1 - _SIZE_JITTER, 1 + _SIZE_JITTER)
+    row, column = divmod(cell, len(CENTRES))
+    x = _clamp_to_margin(CENTRES[column] + rng.uniform(-_CENTRE_JITTER, _CENTRE_JITTER), side, _MARGIN)
+    y = _clamp_to_margin(CENTRES[row] + rng.uniform(-_CENTRE_JITTER, _CENTRE_JITTER), side, _MARGIN)
+    return Shape(*look, size, x, y, side)
 
 
 def put(shape: Shape, x: float, y: float, margin: float) -> Shape:
