@@ -12,7 +12,14 @@ from nextscale.assets.curate import (
     decontamination,
     in_context,
 )
-from nextscale.assets.evaluate import benchmarks, evaluation, family_evaluation, metrics, overview
+from nextscale.assets.evaluate import (
+    benchmarks,
+    evaluation,
+    family_evaluation,
+    metrics,
+    overview,
+    task_evaluation,
+)
 from nextscale.assets.ingest import fetch
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.pack import data_cards, packing
@@ -74,6 +81,7 @@ def job_assets(recipe: Recipe) -> list[JobAsset]:
         *tokens.used_assets(recipe, final),
         *extracted,
         *(corrections.add_corrected_input(recipe, one) for one in (*stages, *reinforced)),
+        *task_evaluation.assets(recipe),
         *overview.assets(recipe, extracted),
     ]
 

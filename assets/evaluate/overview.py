@@ -13,6 +13,7 @@ from nextscale.infra.job import Resources
 from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.evaluate.overview.settings import OVERVIEW, OverviewSettings
+from nextscale.jobs.evaluate.tasks.settings import TASKS
 
 
 def assets(recipe: Recipe, tokens: Sequence[JobAsset]) -> list[JobAsset]:
@@ -29,13 +30,14 @@ def assets(recipe: Recipe, tokens: Sequence[JobAsset]) -> list[JobAsset]:
                 [one for one in read if _family(one) == family],
             )
     shown = dict.fromkeys([*packs.values(), *(key for keys in datasets.values() for key in keys)])
+    scores = [f"evaluation/{last}/{TASKS}"] if recipe.task_evaluation else []
     return [
         JobAsset(
             key=f"evaluation/{last}/{OVERVIEW}",
             group="evaluation",
             job="nextscale.jobs.evaluate.overview.run:run",
             area=f"evals/{last}/{OVERVIEW}",
-            inputs=(f"training/{last}", "tokenizer/decoder", *shown),
+            inputs=(f"training/{last}", "tokenizer/decoder", *shown, *scores),
             settings=lambda recipe, _: OverviewSettings(
                 sampling=recipe.evaluation.sampling,
                 level=recipe.levels[recipe.training(last).level],

@@ -17,7 +17,7 @@ _GROUPS = ("training", "evaluation")
 _MIN_IMAGES = 2
 """The number of images that packing needs: one to train on, and one to hold out."""
 
-_READ_ANY_FAMILY = ("evaluation/tokenizer", "/families", "/overview")
+_READ_ANY_FAMILY = ("evaluation/tokenizer", "/families", "/overview", "/tasks")
 """The key suffixes of the evaluations that read all families, and so also work without captioned images."""
 
 

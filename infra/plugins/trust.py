@@ -24,6 +24,12 @@ _TRUSTED_MARKERS: set[Path] = set()
 The paths are also kept in memory, in case the files cannot be written to the user's state folder.
 """
 
+_SCENE_GENERATORS = (
+    "nextscale.jobs.sample_data.scenes.source:dialogues",
+    "nextscale.jobs.scenes.source:dialogues",
+)
+"""The names of the package's own source plug-in, which shipped recipes use. It only renders shapes."""
+
 
 def trust(settings: Any) -> None:
     """Mark every plug-in in the settings as trusted by this user, for this and later processes."""
@@ -39,8 +45,11 @@ def is_trusted(plugin: Plugin) -> bool:
 
     A trusted plug-in must be in the same folder as before, or have the same files.
     """
-    return plugin._is_builtin or any(
-        mark in _TRUSTED_MARKERS or os.path.exists(mark) for mark in _marker_paths(plugin)
+    is_own = plugin.target in _SCENE_GENERATORS and plugin.code is None
+    return (
+        is_own
+        or plugin._is_builtin
+        or any(mark in _TRUSTED_MARKERS or os.path.exists(mark) for mark in _marker_paths(plugin))
     )
 
 

@@ -1,10 +1,10 @@
 """Evaluate a trained transformer on the images that it generates.
 
-There are five jobs. Read `run.py` first: it samples fixed prompts, and checks the images against the ground
+There are six jobs. Read `run.py` first: it samples fixed prompts, and checks the images against the ground
 truth if that is known. `metrics_job.py` compares generated with real images (Fréchet distance, precision and
 recall, CLIP score, memorisation). `in_context.py` measures editing from example pairs, and `families/`
-evaluates every family on its held-out documents. `overview/` shows one result of each family.
-`model_card.py` summarises the results for an exported model.
+evaluates every family on its held-out documents. `tasks/` scores every task of the synthetic scenes, and
+`overview/` shows one result of each family. `model_card.py` summarises the results for an exported model.
 
 A *judge* is a pretrained encoder that embeds images or prompts for the metrics. A *set* is a named group of
 images that gets its own scores, such as the real held-out images, or the images generated from their

@@ -326,11 +326,18 @@ class Generator:
         return tuple(parts)
 
     def encode_parts(self, parts: Written) -> tuple[Part, ...]:
-        """Encode texts and images as a context without chat markers, such as the beginning of an answer."""
-        return tuple(
-            TextPart(self.text.encode(one), loss=False) if isinstance(one, str) else self._encode_image(one)
-            for one in parts
-        )
+        """Encode texts and images as the beginning of an answer, without chat markers.
+
+        The images get the layout of generated images, because the images of an answer have it in training.
+        """
+        encoded: list[Part] = []
+        for part in parts:
+            if isinstance(part, str):
+                encoded.append(TextPart(self.text.encode(part), loss=False))
+            else:
+                image = self._encode_image(part)
+                encoded += [replace(image, loss=True), *[image] * self.transformer.config.read_again]
+        return tuple(encoded)
 
     @explain_not_finite()
     def _encode_image(self, image: Image.Image) -> ImagePart:

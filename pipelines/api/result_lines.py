@@ -85,13 +85,21 @@ def _describe_contents(result: StageResult) -> str:
         return f"wrote the data card of {format_count(counts.total, 'document')}"
     if kind == "tokenizer":
         return _describe_untrained_tokenizer(metadata)
-    if kind == "evaluation" and "families" in metadata:
-        return f"measured {format_count(counts.kept, 'held-out document')}"
-    if kind == "evaluation" and "records" in metadata:
-        return f"generated {format_count(counts.kept, 'result')}, one for each family"
-    if verb := _EVALUATION_VERBS.get(result.asset.rpartition("/")[2]):
-        return f"{verb} {format_count(counts.kept, 'image')}"
+    if kind == "evaluation" and (description := _describe_evaluation(result, metadata)):
+        return description
     return "" if counts.total else "finished"
+
+
+def _describe_evaluation(result: StageResult, metadata: Mapping[str, Any]) -> str:
+    count = result.counts.kept
+    if "families" in metadata:
+        return f"measured {format_count(count, 'held-out document')}"
+    if "records" in metadata:
+        return f"generated {format_count(count, 'result')}, one for each family"
+    if result.asset.endswith("/tasks") and isinstance(metadata.get("tasks"), list):
+        return f"scored {format_count(count, 'test')}, before and after training"
+    verb = _EVALUATION_VERBS.get(result.asset.rpartition("/")[2])
+    return f"{verb} {format_count(count, 'image')}" if verb else ""
 
 
 def _describe_untrained_tokenizer(metadata: Mapping[str, Any]) -> str:

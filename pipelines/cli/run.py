@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import time
+from contextlib import nullcontext
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -185,15 +186,19 @@ def demo(
 ) -> None:
     """Run the whole pipeline, from captioned images to a trained model, in minutes on two cores.
 
-    The demo generates captioned 64x64 scenes of coloured shapes and curates them. It trains an image
-    tokenizer, extracts and packs tokens, and trains a transformer in the paper's stages. It then generates
-    images for fixed prompts, and scores them from their pixels.
+    The demo generates 64x64 scenes of coloured shapes, with edits, subject pairs, videos and texts, and
+    curates them. It trains an image tokenizer, extracts and packs tokens, and trains a transformer in the
+    paper's stages. It then scores every task from the pixels, before and after this training.
 
-    Every training starts from the model that comes with nextscale. If the demo is interrupted, run it again
-    to continue. A second run recomputes nothing.
+    Every training starts from `scenes-v2`, a model that comes with nextscale. The demo's data teaches that
+    model one more kind of edit. If the demo is interrupted, run it again to continue. A second run recomputes
+    nothing.
     """
+    from nextscale.pipelines.api.views.lines import brief_lines
+
     overrides = [*(FROM_SCRATCH if from_scratch else []), *(settings or [])]
-    _run(nextscale.Project("demo", home, overrides), verbose)
+    with nullcontext() if verbose else brief_lines():
+        _run(nextscale.Project("demo", home, overrides), verbose)
 
 
 def _run(

@@ -119,7 +119,7 @@ def _describe_model(
     made: RunResult, trained: TrainingSummary, watched: list[WatchedStage], with_figures: bool, verbose: bool
 ) -> Iterator[str]:
     """Yield the summary's lines on what the model has learnt, on its images, and on its name and scores."""
-    learnt = (trained.describe_families(verbose) or list(describe_learning(watched))) if with_figures else []
+    learnt = _describe_learnt(trained, watched, verbose) if with_figures else []
     rewards = list(reward_lines(made, trained.prompt(), verbose))
     yield from learnt
     yield from _list_images(trained, verbose)
@@ -130,6 +130,14 @@ def _describe_model(
             yield f"  {trained.describe_training()}"
         yield from (f"  {line}" for line in trained.list_scores())
     yield from rewards
+
+
+def _describe_learnt(trained: TrainingSummary, watched: list[WatchedStage], verbose: bool) -> list[str]:
+    """Return the lines on each task's accuracy, or else on the held-out losses. `verbose` gives both."""
+    tasks = trained.describe_tasks()
+    if tasks and not verbose:
+        return tasks
+    return [*tasks, *(trained.describe_families(verbose) or describe_learning(watched))]
 
 
 def _list_images(trained: TrainingSummary, verbose: bool) -> Iterator[str]:

@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.manifest import Output, read_manifest, read_table
 from nextscale.jobs.evaluate.overview.settings import OVERVIEW
+from nextscale.jobs.evaluate.tasks.settings import TASKS
 from nextscale.jobs.train.so_far import name_of
 from nextscale.pipelines.api.first_samples import sample_grid_of
 from nextscale.pipelines.api.result_lines import describe_training, format_count
@@ -56,6 +57,21 @@ class TrainingSummary:
         metadata = read_manifest(self.folder).metadata
         caution = _describe_held_out(self.packs) if "loss/held_out" in metadata["last"] else ""
         return f"training: {describe_training(self.folder, metadata)}{caution}"
+
+    def describe_tasks(self) -> list[str]:
+        """Return the lines on each task's accuracy, or none if the tasks were not scored."""
+        result = None if TASKS in self.recipe.benchmarks else self.evaluations.get(TASKS)
+        scores = read_manifest(result.folder).metadata[TASKS] if result else []
+        families: dict[str, list[str]] = {}
+        for one in scores:
+            families.setdefault(one["family"], []).append(
+                f"{one['task']} {one['before']:.0%} to {one['after']:.0%}"
+            )
+        lines = [f"  {family}: {', '.join(tasks)}" for family, tasks in families.items()]
+        return lines and [
+            f"accuracy before and after training, on {scores[0]['examples']:,} tests each:",
+            *lines,
+        ]
 
     def describe_families(self, verbose: bool) -> list[str]:
         """Return the lines on each family's held-out loss, or none if the families were not evaluated."""

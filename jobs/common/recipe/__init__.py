@@ -59,6 +59,7 @@ from nextscale.jobs.curate.understanding.settings import UnderstandingCuration
 from nextscale.jobs.curate.video.settings import VideoCuration
 from nextscale.jobs.evaluate.families.settings import FamilyEvaluation
 from nextscale.jobs.evaluate.settings import Evaluation, Metrics
+from nextscale.jobs.evaluate.tasks.settings import TaskEvaluation
 from nextscale.jobs.generate.replay.settings import Replay
 from nextscale.jobs.ingest.sources.settings import Mix, Sources
 from nextscale.jobs.plan.estimate.settings import Records
@@ -184,6 +185,8 @@ class Recipe(Section):
     """
     family_evaluation: FamilyEvaluation | None = Field(default=None, exclude_if=is_none)
     """The evaluation of every family on its held-out documents, after the last stage; null: none."""
+    task_evaluation: TaskEvaluation | None = Field(default=None, exclude_if=is_none)
+    """The accuracy on every task of the synthetic scenes, before and after all training; null: none."""
     overview: bool = Field(default=False, exclude_if=lambda is_on: not is_on)
     """Whether the run ends with one image that shows a record of each family, and the model's result."""
     benchmarks: Benchmarks = Field(default={})
@@ -268,6 +271,8 @@ class Recipe(Section):
             raise ValueError("benchmarks.metrics: this name is reserved for the section `metrics`")
         if self.family_evaluation and "families" in self.benchmarks:
             raise ValueError("benchmarks.families: this name is reserved for the section `family_evaluation`")
+        if self.task_evaluation and "tasks" in self.benchmarks:
+            raise ValueError("benchmarks.tasks: this name is reserved for the section `task_evaluation`")
         if self.overview and "overview" in self.benchmarks:
             raise ValueError("benchmarks.overview: this name is reserved for the key `overview`")
         if self.metrics and (unknown := sorted(set(self.metrics.stages or ()) - set(self.trainings))):

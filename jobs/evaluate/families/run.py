@@ -33,12 +33,11 @@ from nextscale.jobs.evaluate.families.losses import measure_document, measure_ta
 from nextscale.jobs.evaluate.families.results import generate_result, score_result
 from nextscale.jobs.evaluate.families.settings import FamilyEvaluationSettings
 from nextscale.jobs.evaluate.families.sheets import draw_sheet
+from nextscale.jobs.evaluate.initial_model import load_initial_model
 from nextscale.jobs.evaluate.judges import EncoderJudge, InceptionJudge, load_judge
 from nextscale.jobs.generate.device import job_device
 from nextscale.jobs.generate.generator import Generator, sample_seeds
 from nextscale.jobs.generate.output_files import png_bytes
-from nextscale.jobs.train.loop import Task
-from nextscale.jobs.train.start import start_model
 from nextscale.model.transformer.model import NextScaleTransformer
 
 EXAMPLES, LOSSES = "data/examples.parquet", "data/losses.parquet"
@@ -117,14 +116,8 @@ class _Evaluator:
     @cached_property
     def _start(self) -> NextScaleTransformer:
         """The model with which the first stage began, on the trained model's device and in its dtype."""
-        spec, first = self._spec, self._spec.settings.first
-        inputs = {
-            "tokenizer/joint": spec.inputs["tokenizer/joint"],
-            f"packs/{first.stage_name}": [self.packs],
-        }
-        task = Task(spec.output, spec.settings.training_seed, inputs, first, spec.fingerprint)
-        trained = self._generator.transformer.lm_head.weight
-        return start_model(task, None).to(trained.device, trained.dtype).eval()
+        settings, trained = self._spec.settings, self._generator.transformer
+        return load_initial_model(self._spec, settings.first, settings.training_seed, self.packs, trained)
 
     @cached_property
     def _judge(self) -> EncoderJudge | InceptionJudge | None:

@@ -15,7 +15,7 @@ from nextscale.infra.families import SPECS, Family
 from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.document import Document, format_id
-from nextscale.infra.outputs.manifest import Manifest, Output
+from nextscale.infra.outputs.manifest import Manifest, Output, read_manifest
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.formats.curated_tars import Media
 from nextscale.jobs.common.media.images import fit_to
@@ -30,14 +30,17 @@ from nextscale.jobs.evaluate.families.held_out import (
 )
 from nextscale.jobs.evaluate.overview.settings import OVERVIEW, OverviewSettings
 from nextscale.jobs.evaluate.overview.sheet import Column, draw_overview
+from nextscale.jobs.evaluate.overview.verdicts import judge_result
 from nextscale.jobs.evaluate.settings import Sampling
+from nextscale.jobs.evaluate.tasks.settings import TASKS
 from nextscale.jobs.generate.device import job_device
 from nextscale.jobs.generate.generator import Generator, sample_seeds
 from nextscale.jobs.generate.output_files import Mode, Written
+from nextscale.jobs.sample_data.scenes.checks import split_at_count
 from nextscale.model.scales import nearest
 
 _PROMPT_WORDS = 8
-"""The number of words of a plain text that serve as its prompt."""
+"""The number of words of a plain text that serve as its prompt. A text about scenes is cut at its count."""
 _MAX_TOKENS = {"text": 48, "think": 128}
 """The maximum number of text tokens to generate, by mode. The sheet has no room for longer answers."""
 
@@ -56,6 +59,8 @@ def run(spec: JobSpec[OverviewSettings], report: Reporter) -> Manifest:
     held_out = {key: read_held_out(only_input(spec, key), 1) for key in set(settings.packs.values())}
     sampling = settings.sampling.model_copy(update={"text_temperature": 0.0})
     columns, records = [], {}
+    scored = spec.inputs.get(f"evaluation/{stage}/{TASKS}")
+    scores = read_manifest(scored[0]).metadata[TASKS] if scored else []
     with computing_on(1):  # The result must not depend on the machine, and one thread suits a single sample.
         for number, (family, key) in enumerate(settings.packs.items(), 1):
             packs, is_held_out = only_input(spec, key), family in held_out[key]
@@ -65,8 +70,11 @@ def run(spec: JobSpec[OverviewSettings], report: Reporter) -> Manifest:
                 name = format_id(example.sample_id)
                 (seed,) = sample_seeds(spec.seed, name, 1)
                 parts = _generate_result(generator, family, record, sampling, seed)
-                columns.append(Column(family, is_held_out, *parts))
+                is_right = judge_result(record[0], *parts) if scored else None
+                own_scores = [one for one in scores if one["family"] == family]
+                columns.append(Column(family, is_held_out, *parts, is_right, own_scores))
                 records[family] = {"sample_id": name, "held_out": is_held_out}
+                records[family] |= {} if is_right is None else {"right": is_right}
             report.progress(number, len(settings.packs), "families")
     parameters = sum(one.numel() for one in generator.transformer.parameters())
     show(Output(spec.output), report, OVERVIEW, draw_overview(columns, parameters))
@@ -100,8 +108,8 @@ def _generate_result(
     if not prompt and isinstance(
         last, str
     ):  # A plain text has no question, so the model continues its start.
-        words = last.split(" ")
-        cut = min(_PROMPT_WORDS, max(1, len(words) // 2))
+        words, at_count = last.split(" "), split_at_count(last)
+        cut = len(at_count[0].split(" ")) if at_count else min(_PROMPT_WORDS, max(1, len(words) // 2))
         prompt, target = [" ".join(words[:cut])], [" ".join(words[cut:])]
         context = generator.encode_parts(prompt)
     request = generator.request(context, seed, mode, _MAX_TOKENS.get(mode, 0), 1)

@@ -17,6 +17,7 @@ class OverviewSettings(Section):
     """The settings of the job `evaluation/<stage>/overview`.
 
     Its inputs are `training/<stage>`, `tokenizer/decoder`, and the packs and datasets that are named here.
+    If `evaluation/<stage>/tasks` is an input too, the image shows its scores and marks each result.
     """
 
     sampling: Sampling

@@ -18,6 +18,7 @@ from nextscale.jobs.curate.t2i.settings import TopicSettings
 from nextscale.jobs.evaluate.families.settings import FamilyEvaluationSettings
 from nextscale.jobs.evaluate.overview.settings import OverviewSettings
 from nextscale.jobs.evaluate.settings import EvaluateSettings, InContextSettings, MetricsSettings, Sampling
+from nextscale.jobs.evaluate.tasks.settings import SOLVED_AT_ONCE, TaskEvaluationSettings
 from nextscale.jobs.generate.replay.settings import ReplaySettings
 from nextscale.jobs.plan.estimate import activations
 from nextscale.jobs.plan.estimate.activations import Learner, tokenizer_inference_bytes
@@ -61,11 +62,9 @@ def inference_loads(setup: Setup, key: str, settings: BaseModel) -> Iterator[Loa
             yield _extraction(setup)
         case EmbedSettings() | TopicSettings():
             yield _embedding(setup, settings)
-        case EvaluateSettings(evaluation=own):
-            yield _generation(
-                setup, settings.level, own.samples_per_prompt, own.sampling, settings.refinement
-            )
-        case MetricsSettings() | FamilyEvaluationSettings() | OverviewSettings() | CompareSettings():
+        case EvaluateSettings() | OverviewSettings() | TaskEvaluationSettings():
+            yield _generation_without_judges(setup, settings)
+        case MetricsSettings() | FamilyEvaluationSettings() | CompareSettings():
             yield _generation_with_judges(setup, settings)
         case InContextSettings():
             assert recipe.curation.edit is not None
@@ -117,11 +116,19 @@ def rows_per_image(sampling: Sampling) -> int:
     return 1 + is_guided + (sampling.image_guidance is not None)
 
 
-def _generation_with_judges(
-    setup: Setup, settings: MetricsSettings | FamilyEvaluationSettings | OverviewSettings | CompareSettings
+def _generation_without_judges(
+    setup: Setup, settings: EvaluateSettings | OverviewSettings | TaskEvaluationSettings
 ) -> Load:
-    if isinstance(settings, OverviewSettings):  # It generates one image at a time, and has no judge.
-        return _generation(setup, settings.level, 1, settings.sampling, None)
+    if isinstance(settings, EvaluateSettings):
+        own = settings.evaluation
+        return _generation(setup, settings.level, own.samples_per_prompt, own.sampling, settings.refinement)
+    images = 1 if isinstance(settings, OverviewSettings) else SOLVED_AT_ONCE
+    return _generation(setup, settings.level, images, settings.sampling, None)
+
+
+def _generation_with_judges(
+    setup: Setup, settings: MetricsSettings | FamilyEvaluationSettings | CompareSettings
+) -> Load:
     judges: float = _JUDGES_BYTES
     if isinstance(settings, CompareSettings):
         level, images = settings.training.level, min(COMPARED_AT_ONCE, settings.samples)

@@ -90,6 +90,8 @@ _DECODED_BACK = 8
 """The number of images that a token job decodes for its preview."""
 _PREVIEWS = 4
 """The number of images that a training generates at each checkpoint."""
+_IMAGES_OF_OTHER_TASKS = 6
+"""The number of images that one example of each task but the edits takes to generate. A story has two."""
 _SCALE_STRIPS = 2
 """The number of images that an evaluation decodes after every scale."""
 _COPY_PICTURES = (
@@ -182,6 +184,7 @@ def work_of(
         "evaluate.in_context": flow.in_context,
         "evaluate.families.run": flow.families,
         "evaluate.overview.run": flow.overview,
+        "evaluate.tasks.run": flow.tasks,
         "benchmarks.draw": flow.benchmark,
         "benchmarks.editcanvas.make": lambda step: Work(step, answers=2 * step.settings.size),
         "benchmarks.prompts": Work,
@@ -504,6 +507,12 @@ class _Flow:
         drawn = {one.family for one in stage.portions.values() if SPECS[str(one.family)].generates_images}
         work = self._generation_work(step, len(drawn) * step.settings.family_evaluation.examples, stage.level)
         return replace(work, threads=step.settings.family_evaluation.threads, note="not included: the losses")
+
+    def tasks(self, step: Step) -> Work:
+        section = step.settings.task_evaluation
+        images = 2 * section.examples * (_IMAGES_OF_OTHER_TASKS + len(set(section.edits)))
+        work = self._generation_work(step, images, self._recipe.training(step.key.split("/")[1]).level)
+        return replace(work, bytes=0, threads=section.threads, note="not included: the generated texts")
 
     def overview(self, step: Step) -> Work:
         images = sum(SPECS[family].generates_images for family in step.settings.packs)

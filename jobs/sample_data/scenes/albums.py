@@ -168,6 +168,6 @@ def build_lone_truth(scene: Scene) -> Truth:
 
 
 def write_lone_caption(scene: Scene) -> str:
-    """Write a caption that gives the position of a scene's only shape and the background, and nothing else."""
+    """Write a caption that gives only the position of a scene's single shape, and the background."""
     (shape,) = scene.shapes
     return f"{UNNAMED} at the {place_name(shape.x, shape.y)} on a {scene.background} background"

@@ -5,7 +5,9 @@ from __future__ import annotations
 import sys
 import threading
 import time
-from contextlib import ExitStack, suppress
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager, suppress
+from contextvars import ContextVar
 from typing import TYPE_CHECKING, Self
 
 from nextscale.infra.launching.job_progress import JobProgress, format_duration
@@ -24,11 +26,30 @@ SECONDS_BETWEEN_LINES = 5.0
 LONGEST_SILENCE_SECONDS = 8.0
 """The number of seconds without output after which the view prints a line to show that it is alive."""
 
+BRIEF_SILENCE_SECONDS = 30.0
+"""The number of seconds without output after which a brief view shows that it is alive."""
+
+_IS_BRIEF = ContextVar("is_brief", default=False)
+
+
+@contextmanager
+def brief_lines() -> Iterator[None]:
+    """Make the line views that are created within the block brief, for a run of many short jobs."""
+    token = _IS_BRIEF.set(True)
+    try:
+        yield
+    finally:
+        _IS_BRIEF.reset(token)
+
 
 class LineView:
-    """A progress display that prints a line when a job starts, every few seconds, and when it finishes."""
+    """A progress display that prints a line when a job starts, every few seconds, and when it finishes.
+
+    A *brief* view leaves out the start, and shows the progress of a job only after a long silence.
+    """
 
     def __init__(self) -> None:
+        self.is_brief = _IS_BRIEF.get()
         self.lock = threading.Lock()
         self.position = RunPosition()
         self._jobs: dict[str, _JobLines] = {}
@@ -55,7 +76,8 @@ class LineView:
     def watch(self, asset: str, partition: str | None) -> Reporter:
         """Print that a job has started, and return the reporter that prints its progress."""
         name, place = title(asset, partition), self.position.describe(asset, partition)
-        self.say(f"{name}: started ({place})" if place else f"{name}: started")
+        if not self.is_brief:
+            self.say(f"{name}: started ({place})" if place else f"{name}: started")
         job = self._jobs[name] = _JobLines(self, name)
         return job
 
@@ -76,8 +98,9 @@ class LineView:
             print(f"{line}\n", end="", file=sys.stderr, flush=True)
 
     def _break_silences(self, closed: threading.Event) -> None:
-        while not closed.wait(LONGEST_SILENCE_SECONDS / 16):
-            if time.monotonic() - self._last_line < LONGEST_SILENCE_SECONDS:
+        longest = BRIEF_SILENCE_SECONDS if self.is_brief else LONGEST_SILENCE_SECONDS
+        while not closed.wait(longest / 16):
+            if time.monotonic() - self._last_line < longest:
                 continue
             # If the reader of stderr is gone, the job's own next line raises the error.
             with suppress(OSError, ValueError):
@@ -97,7 +120,7 @@ class _JobLines(JobProgress):
 
     def progress(self, done: int, total: int, unit: str) -> None:
         super().progress(done, total, unit)
-        if time.monotonic() - self._last_line >= SECONDS_BETWEEN_LINES:
+        if not self._view.is_brief and time.monotonic() - self._last_line >= SECONDS_BETWEEN_LINES:
             self._last_line = time.monotonic()
             self._view.say(f"{self._name}: {self.snapshot().describe()}")
 

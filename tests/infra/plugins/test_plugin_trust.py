@@ -4,6 +4,7 @@ import shutil
 
 from nextscale.infra.plugins.settings import Plugin
 from nextscale.infra.plugins.trust import is_trusted, trust
+from nextscale.pipelines.workspace.drafting import draft
 
 
 def test_a_copy_is_trusted_unless_it_brings_modules_that_a_library_would_import(tmp_path, monkeypatch):
@@ -21,3 +22,12 @@ def test_a_copy_is_trusted_unless_it_brings_modules_that_a_library_would_import(
     assert is_trusted(copy_with("pictures/a.txt"))
     for file in ("decimal.py", "decimal/__init__.py", "decimal.pyc", "_decimal.abi3.so"):
         assert not is_trusted(copy_with(file))
+
+
+def test_the_plug_in_of_the_shipped_recipes_is_trusted_but_no_other_function_of_the_package(
+    tmp_path, monkeypatch
+):
+    monkeypatch.setenv("XDG_STATE_HOME", str(tmp_path / "state"))
+    for name in ("scenes-edits", "scenes-v2"):
+        assert is_trusted(draft(str(tmp_path / name), name).recipe.sources.understanding)
+    assert not is_trusted(Plugin(target="nextscale.infra.files.storage:remove", version="1"))

@@ -127,3 +127,15 @@ def test_with_pixel_codes_a_model_computes_what_it_would_with_semantic_codes_of_
     with torch.no_grad():
         model.visual.codebook.weight[:, :-2] = 0
     torch.testing.assert_close(pixel(batch).losses_P, model(batch).losses_P)
+
+
+@pytest.mark.parametrize("passes", [1, 4])
+def test_a_model_that_gains_semantic_codes_computes_the_same_and_can_learn_to_read_them(passes):
+    model = make_model(input_features="accumulated", extra_inputs=ALL, passes=passes)
+    pixel_VC = model.visual.codebook.weight.detach()
+    semantic_VC = torch.randn(len(pixel_VC), 3, generator=torch.Generator().manual_seed(0))
+    dual = model.with_semantic_codes(torch.cat([semantic_VC, pixel_VC], dim=1))
+    batch = pack(DOCUMENTS, model.config)
+    torch.testing.assert_close(dual(batch).losses_P, model(batch).losses_P)
+    (gradient_EC,) = torch.autograd.grad(dual(batch).loss_sum, dual.visual.widen.weight)
+    assert gradient_EC[:, :3].abs().sum() > 0

@@ -73,6 +73,21 @@ def test_lines_show_the_start_the_progress_and_the_end(capsys, monkeypatch, cloc
     ]
 
 
+def test_brief_lines_show_only_remarks_and_the_end_unless_a_job_is_silent_for_long(
+    capsys, monkeypatch, clock
+):
+    monkeypatch.setattr(lines, "SECONDS_BETWEEN_LINES", 0.0)
+    with lines.brief_lines():
+        play(LineView(), clock)
+        slow = LineView()
+    assert capsys.readouterr().err.splitlines()[1:] == [done_line(RESULT)]
+    assert not LineView().is_brief
+    monkeypatch.setattr(lines, "BRIEF_SILENCE_SECONDS", 0.01)
+    with slow:
+        slow.watch("training/sft", None).progress(1, 40, "steps")
+        wait_until(lambda: "1/40 steps" in capsys.readouterr().err, "a line on the progress")
+
+
 def test_lines_do_not_come_faster_than_one_can_read(capsys, monkeypatch):
     monkeypatch.setattr(lines, "time", SimpleNamespace(monotonic=count(step=1e-4).__next__))
     report = LineView().watch("packs/alignment", None)

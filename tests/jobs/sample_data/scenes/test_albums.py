@@ -13,6 +13,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from PIL import Image
 
+from nextscale.jobs.curate.oracle import oracle
 from nextscale.jobs.ingest.sources.read import read_pictures
 from nextscale.jobs.ingest.sources.settings import SceneAlbumsSource
 from nextscale.jobs.sample_data.scenes.albums import (
@@ -102,3 +103,17 @@ def test_a_source_never_splits_an_album() -> None:
     one = records[20].source
     (again,) = read_pictures(source, shards[1], 10**6, frozenset({one}))
     assert again == records[20]
+
+
+@pytest.mark.parametrize("length", [2, 5, MAX_PICTURES])
+def test_lone_albums_show_their_subject_but_never_name_it(length):
+    source = SceneAlbumsSource(count=length, album_pictures=length, alone=True, seed=length)
+    records = list(read_pictures(source, list_shards(source, ())[0], 10**6))
+    truths = [AlbumTruth.model_validate_json(record.truth) for record in records]
+    assert sum(truth.shows_subject for truth in truths) == length - length // 3
+    for record, truth in zip(records, truths, strict=True):
+        (shape,) = truth.scene.include
+        assert verify(Image.open(io.BytesIO(record.image)), truth.scene).passed
+        assert record.caption == f"a shape at the {shape.place} on a {truth.scene.background} background"
+        assert oracle().subject(record.truth, record.truth)[1] == "a shape"
+    assert "alone" in records[0].source, "the records of other albums have other names"

@@ -9,7 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nextscale.jobs.sample_data.scenes.videos import KEEP, frames, sample_video, transition
+from nextscale.jobs.sample_data.scenes.videos import KEEP, STEP, frames, sample_video, transition
 
 
 @given(st.integers(0, 2**31), st.integers(0, 2**31))
@@ -40,3 +40,13 @@ def test_transitions_name_what_moves_and_where() -> None:
     assert f"{before.color} {before.kind} moves" in text
     sideways = abs(after.x - before.x) > abs(after.y - before.y)
     assert ("to the" in text) == sideways
+
+
+@given(st.integers(0, 2**31))
+def test_a_step_moves_one_shape_by_one_cell_between_the_first_and_the_last_sampled_frame(seed):
+    video = sample_video(seed, 0, STEP)
+    pairs = zip(video.scene(0).shapes, video.scene(video.seconds - 0.25).shapes, strict=True)
+    *resting, moved = sorted(abs(new.x - old.x) + abs(new.y - old.y) for old, new in pairs)
+    assert video.keep
+    assert not any(resting)
+    assert moved == pytest.approx(0.25, abs=0.02)

@@ -1,0 +1,30 @@
+"""Let a model solve the test examples of a task."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+
+from nextscale.jobs.evaluate.settings import Sampling
+from nextscale.jobs.evaluate.tasks.settings import SOLVED_AT_ONCE
+from nextscale.jobs.generate.generator import Generator
+from nextscale.jobs.generate.output_files import Written
+from nextscale.jobs.sample_data.scenes.tasks import Example
+
+_STORY_IMAGES = 2
+
+
+def solve_examples(generator: Generator, examples: Sequence[Example], sampling: Sampling) -> list[Written]:
+    """Generate one result for each example. An example's position in the list is its random seed.
+
+    Raises:
+        UserError: the model has diverged.
+    """
+    results: list[Written] = []
+    for start in range(0, len(examples), SOLVED_AT_ONCE):
+        requests = []
+        for seed, example in enumerate(examples[start : start + SOLVED_AT_ONCE], start):
+            question = generator.read([example.question], example.mode) if example.question else ()
+            context = (*question, *generator.encode_parts(example.answer_start))
+            requests.append(generator.request(context, seed, example.mode, example.max_text, _STORY_IMAGES))
+        results += generator.complete(requests, sampling, "")
+    return results
