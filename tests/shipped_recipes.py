@@ -1,4 +1,8 @@
-"""The settings without which a shipped recipe cannot be read."""
+"""The settings without which a shipped recipe cannot be read, and a recipe for tests that run a pipeline."""
+
+from pathlib import Path
+
+ALL_FAMILIES = str(Path(__file__).with_name("all_families.yaml"))
 
 UNIFIED = ("unified", "unified-continue", "unified-scratch")
 

@@ -33,7 +33,7 @@ def main() -> None:
     """Run both demos in turn, and record their times and scores, and the outputs of this checkout's."""
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("home", nargs="?", help="an empty folder, in which the last run's home is kept")
-    parser.add_argument("--against", default="976ee391", help="the earlier commit; by default release 0.5.0")
+    parser.add_argument("--against", default="7fcababc", help="the earlier commit; by default release 0.6.0")
     parser.add_argument("--rounds", type=int, default=2, help="the number of runs of each commit")
     options = parser.parse_args()
     runs: dict[str, list[tuple[float, dict[str, Any]]]] = {"earlier": [], "current": []}

@@ -17,6 +17,7 @@ from nextscale.jobs.curate.corrections.settings import captioned_folders
 from nextscale.jobs.evaluate.real_images import RealImage
 from nextscale.jobs.generate import output_files
 from nextscale.jobs.generate.prompt_files import read_prompt_file
+from nextscale.jobs.ingest.sources.settings import EditTask
 from nextscale.jobs.ingest.sources.text_files.delimited import is_table
 from nextscale.jobs.ingest.sources.text_files.json_lines import is_json
 from nextscale.jobs.pack.scarce_families import read_held_out_origins
@@ -95,7 +96,7 @@ def read_prompts(
     if isinstance(prompts, OwnPrompts):
         return _read_file(Path(prompts.path).expanduser().resolve())
     if isinstance(prompts, SceneEdits):
-        return [_edit(seed, number) for number in range(prompts.edits)]
+        return [_edit(seed, number, prompts.tasks) for number in range(prompts.edits)]
     if isinstance(prompts, CuratedCaptions):
         return _read_captions(settings, prompts.captions, inputs)
     known = (
@@ -154,8 +155,8 @@ def _read_captions(
     ]
 
 
-def _edit(seed: int, number: int) -> Prompt:
-    edit = sample_edit(_EDITS_SEED + seed, number, {"add": 1, "remove": 1, "recolour": 1, "move": 1})
+def _edit(seed: int, number: int, tasks: Sequence[EditTask]) -> Prompt:
+    edit = sample_edit(_EDITS_SEED + seed, number, dict.fromkeys(tasks, 1))
     return Prompt(edit.instruction, edit.truth, (png_bytes(edit.picture_before(SIDE)),))
 
 

@@ -15,6 +15,7 @@ from nextscale.jobs.common.models.settings import Model, SmallDecoderName
 from nextscale.jobs.common.vlm.settings import SourceText, VlmSettings
 from nextscale.jobs.curate.pictures.settings import AnyEmbedder, LaionAesthetic, OpenClipEmbedder
 from nextscale.jobs.evaluate.settings import Sampling
+from nextscale.jobs.ingest.sources.settings import EditTask
 from nextscale.jobs.tokenize.tokenizer.settings import Level
 from nextscale.model.transformer.sampling_options import SamplingOptions
 
@@ -32,6 +33,8 @@ USED_IMAGES = "used-images.parquet"
 
 COMPARED_AT_ONCE = 8
 """The number of images in one work unit of the comparison, which are generated as one batch."""
+
+_USUAL_EDITS: tuple[EditTask, ...] = ("add", "remove", "recolour", "move")
 
 _CLIP, _CLIP_NAME = "hf-hub:timm/ViT-SO400M-16-SigLIP2-384", "^(hf-hub|local-dir):."
 
@@ -251,6 +254,12 @@ class SceneEdits(Section):
 
     edits: int = Field(ge=1, le=20_000)
     """The number of random edits to generate as training prompts."""
+    tasks: list[EditTask] = Field(
+        default=list(_USUAL_EDITS), min_length=1, exclude_if=lambda tasks: tuple(tasks) == _USUAL_EDITS
+    )
+    """The kinds of edit. Choose kinds that the model gets right only sometimes, so that a group's rewards
+    differ.
+    """
 
 
 class CuratedCaptions(Section):

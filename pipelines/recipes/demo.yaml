@@ -1,6 +1,9 @@
 # yaml-language-server: $schema=recipe.schema.json
 # The whole pipeline on a laptop, without downloads: `nextscale demo`.
 #
+# It continues the shipped model `scenes-v2`, which knows every task below except one: changing the lighting.
+# The demo's edits teach that skill, and the rest of its data keeps the model from forgetting the others.
+#
 # A recipe describes a whole project. Results depend only on this file and the sources, so the same recipe gives
 # the same bytes. After you change a line, only the outputs that depend on it are rebuilt.
 # Change a setting for one run with `nextscale demo --set stages.alignment.steps=20`, or copy the file
@@ -16,26 +19,30 @@ seed: 0          # for everything random: shuffles, self-correction, initial wei
 sources:
   t2i:
     kind: scenes
-    count: 2000
+    count: 300
     size: 64            # pixels per side
-    shard_records: 500  # images per shard: the unit of work for one worker
+    shard_records: 150  # images per shard: the unit of work for one worker
     drop_shards: 64     # shards per drop: the partition that you see and re-run
   edit:                 # pairs before and after an edit; one subset is of poor quality and gets rejected
     kind: scene_edits
-    count: 600
-    shard_records: 300
+    count: 500
+    shard_records: 250
+    wrong: 0.05         # the fraction of pairs that do not follow their instruction
+    tasks: &edits {lighting: 8, recolour: 1, add: 1, remove: 1, move: 1}
   subject:              # albums in which a shape recurs
     kind: scene_albums
-    count: 300
-    shard_records: 150
+    count: 60
+    shard_records: 30
+    alone: true         # no caption names the shape, so the model must read it from the reference image
   video:                # short videos; if something moves in a video, its frames become a document
     kind: scene_videos
-    count: 48
-    shard_records: 12
+    count: 32
+    shard_records: 16
+    only: step          # a shape moves by one cell; without this line, camera motion is generated and rejected
   text:                 # texts about scenes; a tenth of them are low-quality
     kind: scene_texts
-    count: 1000
-    shard_records: 500
+    count: 100
+    shard_records: 50
 
 # Curation: every record is kept, rejected with a reason, or errored; none is lost. Rejected records keep
 # their row and scores in the catalogue, so you can look at them to tune the thresholds.
@@ -69,7 +76,7 @@ curation:
     inverted: 0.1       # the image first, then its caption
     text_rich: null     # scenes contain no text
   edit:
-    filters: {}
+    target: *edits      # the weight of each kind of edit in the curated mix
     synthetic:          # edits made from the curated images, for tasks that are rare in the source
       per_picture: 0.2
   subject:
@@ -80,16 +87,18 @@ curation:
       max_border: 0.94
       max_frame: 1
     max_similarity: 0.999
-    min_similarity: 0.2
+    min_similarity: -1  # off: the small encoder finds a shape on another background dissimilar
   video:
     filters:            # a rank of 1 keeps all clips; the defaults keep only the most aesthetic and sharpest
       max_looks_rank: 1
       max_clarity_rank: 1
+    motion:
+      min_change: 0.001 # the fraction of the frame that must move; a small shape covers little of it
   text:
     filters:
       min_words: 30
   thinking:             # riddles about the same images, and the chain of thought that solves them
-    share: 0.2
+    share: 0.5
 
 # Resolution levels: the token grids of an image, coarse to fine. The finest grid of `demo` has 8x8 cells of
 # 8x8 pixels, so an image of 64x64 pixels takes 130 tokens. The level `small` has half the size, and takes
@@ -105,9 +114,9 @@ levels:
 
 # The image tokenizer: turns images into codebook indices and back. First, a small encoder learns image
 # semantics from the captions. Then the tokenizer is trained in three stages.
-# `start_from: builtin/...` continues from the shipped model `builtin`, so a few steps are enough.
+# `start_from: scenes-v2/...` continues from the shipped model, so a few steps are enough.
 # `nextscale demo --from-scratch` starts from new weights instead, with more steps and higher learning rates.
-# `--set tokenizer.pretrained=builtin` uses builtin's tokenizer as it is, without any training.
+# `--set tokenizer.pretrained=scenes-v2` uses that model's tokenizer as it is, without any training.
 tokenizer:
   preset: scenes
   level: demo
@@ -120,27 +129,27 @@ tokenizer:
   min_psnr: 20          # decibels on held-out images; below this, later steps do not start
   min_codebook_use: 0.5
   semantic:             # learns to match images and captions
-    start_from: builtin/semantic
-    steps: 15
+    start_from: scenes-v2/semantic
+    steps: 4
     batch_size: 64
     threads: 2
     learning_rate: 2e-4
     warmup_steps: 5
     side: 64
   pixel:                # 1. the pixel branch alone
-    start_from: builtin/joint
-    steps: 15
+    start_from: scenes-v2/joint
+    steps: 4
     learning_rate: 1e-5
     warmup_steps: 5
   joint:                # 2. both branches with a shared index; the pixel branch comes from stage 1
-    start_from: builtin/joint
-    steps: 15
+    start_from: scenes-v2/joint
+    steps: 4
     learning_rate: 1e-5
     warmup_steps: 5
   decoder:              # 3. a pixel decoder with twice the width and depth; the indices do not change
-    start_from: builtin/decoder
-    steps: 15
-    learning_rate: 1e-4
+    start_from: scenes-v2/decoder
+    steps: 4
+    learning_rate: 1e-5
     warmup_steps: 5
 
 # Token extraction. For some inputs, one of the few nearest codes is sampled instead of taking the nearest.
@@ -160,81 +169,93 @@ model:
   # The input of each scale is the sum of all coarser scales. With the paper's `residual`, the model must
   # collect the coarser scales through attention, which takes longer to learn than the demo runs.
   input_features: accumulated
+  context_mode: final   # an input image takes one position for each cell of its finest grid
 
-# The paper's training stages, scaled down. Each stage starts from the weights of the one before.
+# The paper's training stages, scaled down. Each stage starts from the weights of the one before. The shipped
+# model is already pretrained, so the first four stages take only a few steps, and `sft` teaches the new skill.
 stages:
   alignment:            # trains only the new weights for images: connector, embeddings, output rows
-    start_from: builtin/transformer
-    dialogue: false     # plain documents, as in pretraining; `sft` returns to the chat format that builtin knows
+    start_from: scenes-v2/transformer
+    dialogue: false     # plain documents, as in pretraining; `sft` returns to the chat format that the model knows
     level: small
     trainable: new
-    steps: 20
+    steps: 10
     packs_per_step: 2   # in total, over all workers
     workers: 1          # trains in the run's own process; starting workers would take longer than these steps
     threads: 2
-    learning_rate: 1e-4
-    warmup_steps: 5
+    learning_rate: 1e-5
+    warmup_steps: 2
     packing: &packing
-      max_tokens: 320   # token cap of a pack; documents are packed by compute
+      max_tokens: 640   # token cap of a pack; documents are packed by compute
       fill: 1.0
+      held_out: 0.05    # fraction of the documents that no stage trains on
+      repeat_scarce: true   # repeats a family's documents as often as the mixture needs
   pretrain_256:         # trains all weights, on small images, which are cheap
     level: small
-    steps: 40
+    steps: 4
     packs_per_step: 2
     workers: 1
     threads: 2
-    learning_rate: 2e-4
-    warmup_steps: 10
+    learning_rate: 2e-5
+    warmup_steps: 2
     packing: *packing
-  pretrain_512:         # trains all weights on full-size images, with some data of the other families
+  pretrain_512:         # trains all weights on full-size images, with the other families
     level: demo
-    steps: 100
+    steps: 4
     packs_per_step: 2
     workers: 2            # started by Ray Train
     mixture:              # each family's fraction of the tokens
-      t2i: 0.935
-      understanding: 0.02
-      edit: 0.02
-      subject: 0.01
-      video: 0.005
-      text: 0.01
-    learning_rate: 2e-4
-    warmup_steps: 10
-    scale_reweight: 0.5   # alpha in the paper's eq. 2: gives more weight to the coarse scales, which decide the layout
+      t2i: 0.4
+      understanding: 0.1
+      edit: 0.3
+      subject: 0.05
+      video: 0.05
+      text: 0.1
+    learning_rate: 2e-5
+    warmup_steps: 2
+    scale_reweight: 0.8   # alpha in the paper's eq. 2: gives more weight to the coarse scales, which decide the layout
     packing: *packing
-  continued:            # trains on the images with the best aesthetic scores, at a lower learning rate
+  continued:            # trains on the images with the best aesthetic scores
     level: demo
-    steps: 20
+    steps: 4
     packs_per_step: 2
     workers: 1
     threads: 2
     select:
       t2i: {min_aesthetic: 5}
-    learning_rate: 1e-4
+    learning_rate: 2e-5
     warmup_steps: 0
-    scale_reweight: 0.5
+    scale_reweight: 0.8
     packing: *packing
   sft:                  # fine-tuning on dialogues; only the answers count in the loss
     level: demo
-    steps: 40
+    steps: 100
     packs_per_step: 2
     workers: 1
     threads: 2
     mixture:
-      t2i: 0.9
-      understanding: 0.05
-      thinking: 0.05    # riddles, solved before the image is generated
+      edit: 0.74        # two thirds of the edits change the lighting
+      t2i: 0.05
+      understanding: 0.04
+      subject: 0.05
+      video: 0.04
+      text: 0.02
+      thinking: 0.06    # riddles, solved before the image is generated
     dialogue: true
-    keep_every: 20      # keeps a checkpoint at this interval; the evaluation also samples from each
-    learning_rate: 2e-4
-    warmup_steps: 0
-    scale_reweight: 0.5
+    keep_every: 100     # keeps a checkpoint at this interval; the evaluation also samples from each
+    learning_rate: 1.5e-4
+    embedding_learning_rate: 1e-2   # high, because the model has never seen the words of the new skill
+    warmup_steps: 5
+    decay: 0.5
+    caption_dropout: 0
+    scale_reweight: 1.2
     packing: *packing
 
 # Reinforcement learning (GRPO): the model generates several images per prompt, and learns from the best ones.
 reinforcement:
   level: demo
-  steps: 8
+  steps: 3
+  prompts: {edits: 200, tasks: [lighting]}   # GRPO learns only from prompts on which the model still errs
   prompts_per_step: 4
   threads: 2
   scales: 4             # trains an adapter for only the first four scales, which decide the layout
@@ -247,15 +268,24 @@ reinforcement:
 evaluation:
   stages: [sft, rl]
   prompts: scenes
-  samples_per_prompt: 2
+  samples_per_prompt: 1
   sampling:
     guidance: 1.3           # weight of the prompt; 1 means no guidance
-    temperature: 0.8        # for the coarsest scale, which decides the layout
+    temperature: 0.3        # for the coarsest scale, which decides the layout
     final_temperature: 0.1  # for the finest scale, which adds the details
+    text_temperature: 0.3   # low, because descriptions and reasoning must be correct, not varied
+
+tokenizer_evaluation:
+  pictures: 32
 
 # Benchmarks, run after the same stages as the evaluation. For GenEval, DPG, WISE and the others, see docs/reference/benchmarks.md.
 benchmarks:
-  scenes: {kind: scenes, limit: 8, samples: 2}   # GenEval's protocol on scenes; 8 prompts of each kind
+  scenes: {kind: scenes, limit: 2, samples: 1}   # GenEval's protocol on scenes; 2 prompts of each kind
 
-# The run ends with one image: a record of each family, and the trained model's result for it.
+# The accuracy on every task, with the shipped model and with the trained one. No stage has seen these tests.
+task_evaluation:
+  examples: 32
+  edits: [lighting, recolour, add, remove, move]
+
+# The run ends with one image: a record of each family, the trained model's result for it, and those accuracies.
 overview: true

@@ -88,7 +88,7 @@ stages:
   tasks:
     start_from: scenes/transformer
     level: demo
-    steps: 3000
+    steps: 2500
     packs_per_step: 3
     workers: 1
     threads: 2
@@ -101,13 +101,37 @@ stages:
     warmup_steps: 30
     decay: 0            # no decay, because the next stage continues at the same learning rate
     scale_reweight: 0.8
-    caption_dropout: {t2i: 0.08, edit: 0.03, subject: 0.03, video: 0.03}
+    caption_dropout: &dropout {t2i: 0.08, edit: 0.03, subject: 0.03, video: 0.03}
     checkpoint_every: 100
     keep_every: 300
-    packing: {max_tokens: 1280, fill: 1.0, repeat_scarce: true, held_out: 0.005}
+    packing: &packing {max_tokens: 1280, fill: 1.0, repeat_scarce: true, held_out: 0.005}
+  anneal:               # riddles with full-size images, and less of the tasks that the model has mastered
+    level: demo
+    steps: 1300
+    packs_per_step: 3
+    workers: 1
+    threads: 2
+    mixture: {t2i: 0.06, understanding: 0.09, edit: 0.46, subject: 0.05, video: 0.07, text: 0.02, thinking: 0.25}
+    dialogue: true
+    optimizer: muon
+    learning_rate: 1.1e-3
+    warmup_steps: 10
+    final_learning_rate: 0.02
+    scale_reweight: 1.0
+    caption_dropout: *dropout
+    checkpoint_every: 100
+    packing: *packing
 
 evaluation:
-  stages: []
+  stages: [anneal]
+  prompts: 400          # random prompts, and some about the combinations that were held out
+  samples_per_prompt: 1
+  sampling:
+    guidance: 1.3
+    temperature: 0.3
+    final_temperature: 0.1
+    text_temperature: 0.3   # low, because descriptions and reasoning must be correct, not varied
 
 card:
+  license: apache-2.0
   list_words: true

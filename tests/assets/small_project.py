@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+from tests.shipped_recipes import ALL_FAMILIES
+
 from nextscale.jobs.common.recipe import Recipe
-from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
+from nextscale.pipelines.project import load_recipe
 
 SIZES = [
     "sources.t2i.count=120",
@@ -18,4 +20,4 @@ SIZES = [
 
 def small_recipe(*overrides: str) -> Recipe:
     """The demo with 120 pictures in two drops, trained only on captioned pictures."""
-    return load_recipe(DEMO_RECIPE, [*SIZES, *overrides])
+    return load_recipe(ALL_FAMILIES, [*SIZES, *overrides])

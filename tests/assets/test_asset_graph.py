@@ -92,7 +92,8 @@ def test_inputs_come_first(project: Project) -> None:
 def test_stages_are_the_recipes(project: Project) -> None:
     stage = project.recipe.stages["pretrain_256"]
     stages = {"first": stage, "second": stage}
-    recipe = project.recipe.model_copy(update={"stages": stages, "benchmarks": {}, "overview": False})
+    unscored = {"benchmarks": {}, "overview": False, "task_evaluation": None}
+    recipe = project.recipe.model_copy(update={"stages": stages, **unscored})
     recipe = recipe.model_copy(update={"evaluation": recipe.evaluation.model_copy(update={"stages": []})})
     graph = {asset.key: asset for asset in job_assets(recipe)}
     assert graph["training/second"].inputs == ("packs/second", "tokenizer/joint", "training/first")
@@ -144,7 +145,8 @@ def test_a_family_is_extracted_at_the_levels_that_mix_it(project: Project) -> No
         ),
     }
     levels = dict.fromkeys(("small", "fine"), project.recipe.levels["demo"])
-    recipe = project.recipe.model_copy(update={"stages": stages, "levels": levels, "benchmarks": {}})
+    unscored = {"benchmarks": {}, "task_evaluation": None}
+    recipe = project.recipe.model_copy(update={"stages": stages, "levels": levels, **unscored})
     tokens = {a.key: a.levels for a in job_assets(recipe) if a.group == "tokens"}
     assert tokens == {"tokens/t2i": ("small", "fine"), "tokens/edit": ("fine",)}
 
@@ -232,7 +234,7 @@ def test_no_stage_holds_out_what_an_earlier_one_trains_on() -> None:
         (
             "training/sft+",
             {"training/rl", "evaluation/rl/fixed_prompts", "training/sft", "evaluation/sft/fixed_prompts"}
-            | {"evaluation/rl/overview"}
+            | {"evaluation/rl/overview", "evaluation/rl/tasks"}
             | {f"{kind}/{stage}/scenes" for kind in ("pictures", "evaluation") for stage in ("sft", "rl")},
         ),
     ],

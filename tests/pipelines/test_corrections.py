@@ -16,6 +16,7 @@ from PIL import Image
 from tests.forked_workers import kill_group, warm_python
 from tests.pipelines.pages.test_pages import addresses, visit
 from tests.pipelines.test_run_kill import NEVER_FINISHING, published
+from tests.shipped_recipes import ALL_FAMILIES
 from tests.waiting import child_process, wait_for_line, wait_until
 
 import nextscale
@@ -141,7 +142,7 @@ def families(ray_session, tmp_path_factory):
         "tokenizer.semantic.batch_size": 8,
         "stages.continued.select": {},
     }
-    project = nextscale.Project("demo", root / "home", settings)
+    project = nextscale.Project(ALL_FAMILIES, root / "home", settings)
     project.run([*DATASETS.values(), "understanding/written", "in_context/composed"])
     return nextscale.Project(home=root / "home")
 

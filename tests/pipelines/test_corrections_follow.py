@@ -11,6 +11,7 @@ import pytest
 from PIL import Image, PngImagePlugin
 from tests.pipelines.pages.test_pages import visit
 from tests.pipelines.test_corrections import read_texts
+from tests.shipped_recipes import ALL_FAMILIES
 
 import nextscale
 from nextscale.assets.home.corrections import add_actions, read_corrections
@@ -265,7 +266,7 @@ def test_the_other_families_follow_and_their_siblings_inherit_nothing(ray_sessio
         "stages.continued.select": {},
     }
     datasets = ["thinking/triplets", "understanding/dialogues", "understanding/written", "subject/confirmed"]
-    project = nextscale.Project("demo", tmp_path / "home", settings)
+    project = nextscale.Project(ALL_FAMILIES, tmp_path / "home", settings)
     project.run([*datasets, "edit/scored", "video/scored"])
     names = project.catalogue("edit/scored")["source"].to_pylist()
     clips = project.catalogue("video/scored")["source"].to_pylist()

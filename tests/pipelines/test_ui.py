@@ -21,6 +21,7 @@ from tests.pipelines.browser import browser as browser
 from tests.pipelines.browser import click, sees, text_of, wait_on_page
 from tests.platforms import needs_linux
 from tests.ports import find_free_port
+from tests.shipped_recipes import ALL_FAMILIES
 from tests.waiting import DEADLINE_SECONDS, child_process, wait_for_line, wait_until
 
 from nextscale.assets.execution.build import asset_key
@@ -56,7 +57,7 @@ def project(ray_session: None, tmp_path_factory: pytest.TempPathFactory) -> Proj
         "stages.continued.select={}",
         "metrics=null",
     ]
-    workspace = begin(str(root / "home"), "demo", [*small, "curation.t2i.balance.max_share=0.22"])
+    workspace = begin(str(root / "home"), ALL_FAMILIES, [*small, "curation.t2i.balance.max_share=0.22"])
     with workspace.open_instance() as instance:
         list(materialize_stale(workspace.project(), instance, "t2i/scored,t2i/filtered"))
     return workspace.project()

@@ -34,14 +34,7 @@ FOLDER_ON_A_GPU = (
     "tokens.device stages.pretrain_256.workers "
     "stages.alignment.packing.min_balance stages.pretrain_256.packing.min_balance"
 )
-QUICKER_DEMO = (
-    "overview tokens.batch_size tokenizer.threads tokenizer.semantic.threads reinforcement.threads "
-    "stages.alignment.threads stages.pretrain_256.threads stages.continued.threads stages.sft.threads "
-    "sources.subject.shard_records sources.video.shard_records sources.text.shard_records"
-)
 CHANGED_SINCE_0_5 = {
-    # The demo uses both cores and ends with an image. Its data and its steps are the same.
-    "demo": QUICKER_DEMO,
     # A training has one worker for each GPU, and tokens are extracted there.
     "folder, gpu": FOLDER_ON_A_GPU,
     "folder, gpu, many": FOLDER_ON_A_GPU,
@@ -75,7 +68,6 @@ CHANGED_SINCE_0_5["paper-7b"] = (
 )
 
 CORRECTED = {
-    "demo": QUICKER_DEMO,
     # Passes and cropping are in the file.
     "photos, off": QUALITY,
     "photos, by path": f"{QUALITY} {ON_A_CPU}",
@@ -127,6 +119,14 @@ CHANGED_SINCE_0_6 = {
 CHANGED_SINCE_0_5 |= {name: keys for name, keys in CHANGED_SINCE_0_6.items() if name.startswith("photos")}
 CHANGED_SINCE_0_5["unified, gpu"] = f"{BASE_ON_A_GPU} tokenizer.small_decoder"
 CHANGED_SINCE_0_5["unified, cluster, cuda"] += " evaluation tokenizer.pretrained"
+
+# The demo continues another model, which it teaches a new skill from less data.
+TEACHING_DEMO = (
+    "sources curation tokenizer tokenizer_evaluation model stages reinforcement evaluation benchmarks "
+    "task_evaluation"
+)
+CHANGED_SINCE_0_6["demo"] = TEACHING_DEMO
+CHANGED_SINCE_0_5["demo"] = CORRECTED["demo"] = f"{TEACHING_DEMO} overview tokens.batch_size"
 
 
 @pytest.fixture

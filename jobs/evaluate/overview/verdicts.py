@@ -5,6 +5,8 @@ A result need not equal the record's target. It is right if it does what the rec
 
 from __future__ import annotations
 
+import re
+
 from nextscale.infra.outputs.document import Document
 from nextscale.jobs.generate.output_files import Written
 from nextscale.jobs.sample_data.scenes import checks
@@ -13,12 +15,17 @@ from nextscale.jobs.sample_data.scenes.find import find_shapes
 from nextscale.jobs.sample_data.scenes.truth import Clause, Truth
 from nextscale.jobs.sample_data.scenes.world import place_name
 
+_SCENE_NAME = re.compile(r"\bscene(s|_[a-z]+):-?\d+")
+"""The part of a record's name that marks a synthetic source. The checks mean nothing for photographs."""
+
 
 def judge_result(document: Document, prompt: Written, target: Written, result: Written) -> bool | None:
     """Return whether a result is right, or None if no exact check exists for such a record.
 
     The check depends on the form of the prompt and the target, so that it suits any family with that form.
     """
+    if not _SCENE_NAME.search(str(document.metadata.get("source"))):
+        return None
     inputs, answer = checks.list_images(prompt), checks.join_texts(target)
     if not checks.list_images(target):
         if inputs and parse_claims(answer):

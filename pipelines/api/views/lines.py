@@ -45,7 +45,8 @@ def brief_lines() -> Iterator[None]:
 class LineView:
     """A progress display that prints a line when a job starts, every few seconds, and when it finishes.
 
-    A *brief* view leaves out the start, and shows the progress of a job only after a long silence.
+    A *brief* view leaves out the start and all messages but warnings, and shows a job's progress only after a
+    long silence.
     """
 
     def __init__(self) -> None:
@@ -125,7 +126,8 @@ class _JobLines(JobProgress):
             self._view.say(f"{self._name}: {self.snapshot().describe()}")
 
     def log(self, message: str) -> None:
-        self._view.say(f"{self._name}: {message}")
+        if not self._view.is_brief or message.startswith("warning"):
+            self._view.say(f"{self._name}: {message}")
 
     def describe_waiting(self) -> str:
         """Return a line with the elapsed time and last progress of a job that has been silent for a while."""

@@ -6,12 +6,13 @@ from dataclasses import replace
 
 import dagster as dg
 import pytest
+from tests.shipped_recipes import ALL_FAMILIES
 
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.locate import Locator, NotReadyError, Place, current_drops, locate
 from nextscale.assets.home.project import Project
 from nextscale.assets.planner.plan import StageResult
-from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
+from nextscale.pipelines.project import load_recipe
 
 Curated = tuple[Project, dg.DagsterInstance, list[StageResult]]
 
@@ -55,7 +56,7 @@ def test_a_stage_is_trained_on_the_drops_it_names_and_on_whole_other_families(cu
     stage = project.recipe.stages["alignment"]
     mixed = stage.model_copy(update={"mixture": {"t2i": 1, "video": 1}, "drops": ["t2i-0001"]})
     recipe = project.recipe.model_copy(
-        update={"stages": {"alignment": mixed}, "sources": load_recipe(DEMO_RECIPE).sources}
+        update={"stages": {"alignment": mixed}, "sources": load_recipe(ALL_FAMILIES).sources}
     )
     drops = {"t2i": ["t2i-0000", "t2i-0001"], "video": ["video-0000"]}
     packs = next(asset for asset in job_assets(recipe) if asset.key == "packs/alignment")

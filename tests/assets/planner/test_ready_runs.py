@@ -13,6 +13,7 @@ import dagster as dg
 import pytest
 from dagster._core.execution.backfill import PartitionBackfill
 from small_project import small_recipe
+from tests.shipped_recipes import ALL_FAMILIES
 from tests.waiting import DEADLINE_SECONDS, wait_for_exit, wait_for_thread, wait_until
 
 from nextscale.assets.execution.build import asset_key, build_assets
@@ -33,7 +34,7 @@ from nextscale.infra.launching.launch import InProcessLauncher
 from nextscale.infra.system.turns import waiting
 from nextscale.jobs.common.vlm.settings import OpenAiEndpoint, SourceText
 from nextscale.pipelines.api.build import build
-from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
+from nextscale.pipelines.project import load_recipe
 from nextscale.pipelines.workspace.home import Workspace
 
 TINY = ["sources.t2i.count=24", "sources.t2i.shard_records=8", "sources.t2i.drop_shards=1"]
@@ -46,7 +47,7 @@ def read_files(folder):
 
 def plan_demo(tmp_path, in_chains=True):
     project = Project(
-        load_recipe(DEMO_RECIPE, ["curation.t2i.topics.by=caption", "stages.continued.select={}"]),
+        load_recipe(ALL_FAMILIES, ["curation.t2i.topics.by=caption", "stages.continued.select={}"]),
         str(tmp_path),
     )
     assets, locator = job_assets(project.recipe), Locator(project, DROPS)

@@ -17,6 +17,7 @@ from typing import Any
 
 import pytest
 from tests.forked_workers import warm_python
+from tests.shipped_recipes import ALL_FAMILIES
 from tests.waiting import child_process, wait_for_process, wait_until
 
 from nextscale.assets.graph import job_assets
@@ -122,7 +123,7 @@ def _free_ports(number: int) -> list[int]:
 
 def _recipe(count: int) -> Recipe:
     sizes = [f"sources.t2i.count={count}", "sources.t2i.shard_records=100"]
-    return load_recipe(overrides=sizes)
+    return load_recipe(ALL_FAMILIES, sizes)
 
 
 def _spec(home: Path, name: str, count: int = 200) -> JobSpec[ScoreSettings]:

@@ -73,14 +73,13 @@ def test_lines_show_the_start_the_progress_and_the_end(capsys, monkeypatch, cloc
     ]
 
 
-def test_brief_lines_show_only_remarks_and_the_end_unless_a_job_is_silent_for_long(
-    capsys, monkeypatch, clock
-):
+def test_brief_lines_show_only_warnings_the_end_and_progress_after_a_silence(capsys, monkeypatch, clock):
     monkeypatch.setattr(lines, "SECONDS_BETWEEN_LINES", 0.0)
     with lines.brief_lines():
         play(LineView(), clock)
         slow = LineView()
-    assert capsys.readouterr().err.splitlines()[1:] == [done_line(RESULT)]
+    slow.watch("packs/sft", None).log("warning: few records")
+    assert capsys.readouterr().err.splitlines() == [done_line(RESULT), "packs/sft: warning: few records"]
     assert not LineView().is_brief
     monkeypatch.setattr(lines, "BRIEF_SILENCE_SECONDS", 0.01)
     with slow:

@@ -22,8 +22,8 @@ WITH_AUTOENCODER = ("photos", *UNIFIED)
 
 def test_from_scratch_the_demo_needs_no_trained_model(tmp_path: Path) -> None:
     whole, scratch = (draft(str(tmp_path), "demo", changes).recipe for changes in ([], FROM_SCRATCH))
-    assert "builtin/" in whole.model_dump_json()
-    assert "builtin/" not in scratch.model_dump_json()
+    assert "scenes-v2/" in whole.model_dump_json()
+    assert "scenes-v2/" not in scratch.model_dump_json()
 
 
 def test_what_ships() -> None:

@@ -31,7 +31,8 @@ STAGES = ["edit/scored", "edit/size_matched", "edit/judged", "edit/subsets", "ed
 
 
 def recipe(*overrides: str) -> Recipe:
-    return load_recipe(DEMO_RECIPE, [*EDITS, "stages.pretrain_512.mixture={t2i: 1}", *overrides])
+    mixtures = [f"stages.{name}.mixture={{t2i: 1}}" for name in ("pretrain_512", "sft")]
+    return load_recipe(DEMO_RECIPE, [*EDITS, *mixtures, *overrides])
 
 
 def test_there_are_edits_where_the_recipe_wants_them() -> None:

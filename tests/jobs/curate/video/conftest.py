@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.shipped_recipes import ALL_FAMILIES
 
 from nextscale.assets.checks import Published
 from nextscale.assets.curate import video
@@ -17,7 +18,7 @@ from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.ingest.sources.discover import list_shards
 from nextscale.jobs.ingest.sources.settings import VideoSource
 from nextscale.jobs.ingest.sources.shards import publish_shards
-from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
+from nextscale.pipelines.project import load_recipe
 
 Stages = dict[str, Published]
 Curate = Callable[..., Stages]
@@ -25,7 +26,7 @@ Curate = Callable[..., Stages]
 
 def recipe_of(source: VideoSource, *changes: str) -> Recipe:
     """The demo's recipe with another source of videos."""
-    recipe = load_recipe(DEMO_RECIPE, list(changes))
+    recipe = load_recipe(ALL_FAMILIES, list(changes))
     return recipe.model_copy(update={"sources": recipe.sources.model_copy(update={"video": source})})
 
 

@@ -31,7 +31,9 @@ def checked(recipe, *overrides):
     return [str(one.message) for one in caught if one.category is Notice]
 
 
-@pytest.mark.parametrize("recipe", ["demo", "scenes", "scenes-more", "scenes-stories", "scenes-refine"])
+@pytest.mark.parametrize(
+    "recipe", ["demo", "scenes", "scenes-more", "scenes-stories", "scenes-refine", "scenes-v2"]
+)
 def test_shipped_recipes_pass_without_a_warning(recipe):
     assert checked(recipe) == []
 
