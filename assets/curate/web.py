@@ -16,6 +16,7 @@ from nextscale.assets.checks import (
 )
 from nextscale.assets.curate.plugin_stages import score_assets
 from nextscale.assets.ingest.fetch import records_asset
+from nextscale.assets.ingest.reader_corrections import add_correction
 from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import CATALOGUE
@@ -33,6 +34,10 @@ _FIXES = {
     "not_downloaded": "To download them, add `fetch: {}` to the source",
 }
 _MAX_LOST = 0.2
+_READING_CORRECTION = (
+    "boilerplate, private comments and the markup of site generators are left out, and formulas and tables "
+    "keep their meaning"
+)
 
 
 def assets(recipe: Recipe) -> list[JobAsset]:
@@ -50,6 +55,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             ScoreSettings(source=source, max_bytes=images.max_bytes, max_pixels=images.max_pixels),
             "Every page, with the measures of its text and of each of its images.",
             (IMAGES_FOUND,),
+            **add_correction({}, source, "2", _READING_CORRECTION),
         ),
         *scores,
         stage(

@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import hashlib
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
+from itertools import chain
 
 import pyarrow as pa
 
+from nextscale.infra.outputs.catalogue import SOURCE_CHANGED
 from nextscale.infra.outputs.document import Document, Segment, TextSegment, format_id, sample_id
 from nextscale.infra.outputs.splits import SPLIT, split_metadata
 from nextscale.jobs.common.formats.curated_tars import Media
+from nextscale.jobs.compat.earlier_pages import EarlierPages
 from nextscale.jobs.curate.behaviour import ANY_SIZE, Documents
 from nextscale.jobs.curate.documents import picture_segment
 from nextscale.jobs.curate.originals import ShardRows
@@ -73,17 +76,27 @@ def build_documents(batch: ShardRows, source: Source) -> Documents:
     rows = defaultdict[str, list[Row]](list)
     for row in batch.rows:
         rows[row.get("page") or row["source"]].append(row)
+    earlier = EarlierPages(source, batch.shard)
     for page in read_pages(source, batch.shard, ANY_SIZE, frozenset(rows)):
-        text, files = (
-            (page.text or "").encode(),
-            {hashlib.sha256(one).hexdigest(): one for one in page.images},
-        )
-        for row in rows.get(page.source, ()):
-            own = text[row.get("text_start", 0) :][: row["text_bytes"]]
-            expected = row.get("content_hash") or format_id(row["sample_id"])
-            is_same = format_id(hash_content(own, row["pictures"])) == expected
-            if is_same and all(picture["sha256"] in files for picture in row["pictures"]):
+        files = _index_images(page.images)
+        for row in () if page.reason == SOURCE_CHANGED else rows.get(page.source, ()):
+            texts = chain([(page.text or "").encode()], earlier.iter_texts(page.source))
+            own = next((one for text in texts if (one := _cut_text(row, text)) is not None), None)
+            absent = [one["name"] for one in row["pictures"] if one["sha256"] not in files]
+            files |= _index_images(earlier.read_images(page.source, absent))
+            if own is not None and all(picture["sha256"] in files for picture in row["pictures"]):
                 yield _interleave(row, own, files)
+
+
+def _cut_text(row: Row, text: bytes) -> bytes | None:
+    """Return a row's part of its page's text, or None if that part has changed since it was measured."""
+    own = text[row.get("text_start", 0) :][: row["text_bytes"]]
+    expected = row.get("content_hash") or format_id(row["sample_id"])
+    return own if format_id(hash_content(own, row["pictures"])) == expected else None
+
+
+def _index_images(images: Iterable[bytes]) -> dict[str, bytes]:
+    return {hashlib.sha256(one).hexdigest(): one for one in images}
 
 
 def _interleave(row: Row, text: bytes, files: dict[str, bytes]) -> tuple[Document, Media]:

@@ -21,7 +21,7 @@ from nextscale.jobs.curate.stages import SUFFIX, publish_decided, read_scores
 from nextscale.jobs.curate.web.decisions import decide, describe_dropped
 from nextscale.jobs.curate.web.documents import PIECE, plan_pieces
 from nextscale.jobs.curate.web.images import list_kept
-from nextscale.jobs.curate.web.score import HIDDEN, PICTURE, SCHEMA, Row
+from nextscale.jobs.curate.web.score import DROPPED_MARKUP, HIDDEN, PICTURE, SCHEMA, Row
 from nextscale.jobs.curate.web.settings import PageFilterSettings, PageLimits
 from nextscale.jobs.curate.web.show import show_images
 
@@ -34,7 +34,9 @@ def run(spec: JobSpec[PageFilterSettings], report: Reporter) -> Manifest:
     """Decide on the drop's pages and images, and publish sheets of the kept and the dropped images."""
     output, folder = Output(spec.output), only_input(spec, "web/scored")
     measures = read_scores(
-        folder, SCHEMA, without=("thumbnail", "image_thumbnails", "embedded_images", "page_text")
+        folder,
+        SCHEMA,
+        without=("thumbnail", "image_thumbnails", "embedded_images", "page_text", DROPPED_MARKUP),
     )
     pages, images = decide(with_scores(measures, spec), spec.settings)
     dropped = [[one["reason"] for one in own if one["reason"]] for own in images]

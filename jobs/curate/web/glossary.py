@@ -6,6 +6,7 @@ _PAGES = {
     "bytes": "Size of the page's text and images.",
     "text_bytes": "Length of the text in UTF-8.",
     "navigation_characters": "Length of the menus, footers and hidden text that were left out of the page.",
+    "dropped_markup": "The name of each template tag, directive or comment that was left out of the page.",
     "pictures": "The name, checksum, format, size and position in the text of each image.",
     "lost_images": "The reason for each of the page's images that was not loaded or decoded.",
     "dropped_images": "The reason for each image that was dropped from the page.",

@@ -30,6 +30,7 @@ from nextscale.jobs.ingest.sources.read import read_pages
 Row = dict[str, Any]
 
 FAMILY: Final = "web"
+DROPPED_MARKUP = "dropped_markup"
 
 PICTURE = pa.struct(
     [
@@ -55,6 +56,7 @@ SCHEMA = pa.schema(
         ("navigation_characters", pa.int64()),
         ("pictures", pa.list_(PICTURE)),
         ("lost_images", pa.list_(pa.string())),
+        (DROPPED_MARKUP, pa.list_(pa.string())),
         ("thumbnail", pa.binary()),  # of the largest image
         ("image_thumbnails", pa.list_(pa.binary())),
         ("image_measures", pa.list_(IMAGE)),
@@ -66,7 +68,7 @@ SCHEMA = pa.schema(
 
 HIDDEN = ("signature", "thumbnail", "image_thumbnails", "image_measures", EMBEDDED_IMAGES.name, "page_text")
 
-_MARKS = re.compile(r"^(#+|-|\d+\.) | \|(?= )", re.MULTILINE)
+_MARKS = re.compile(r"^(#+|-|\d+\.) |(^| )\|(?= )", re.MULTILINE)
 """The pattern of the marks that the reader adds to headings, lists and tables. They are not measured."""
 _SVG = re.compile(rb"\s*(\xef\xbb\xbf)?(<[?!].{0,2000}?)?<svg", re.DOTALL)
 _CACHED_BYTES = 1 << 18
@@ -86,7 +88,13 @@ def run(spec: JobSpec[ScoreSettings], report: Reporter) -> Manifest:
     )
     catalogue, files = measure(spec, report, measures, "pages")
     lost = Counter(reason for some in catalogue["lost_images"].to_pylist() for reason in some or ())
-    return commit(spec, files, count_rows(catalogue), {"lost_images": dict(sorted(lost.items()))})
+    tags = Counter(name for some in catalogue[DROPPED_MARKUP].to_pylist() for name in some or ())
+    commonest = dict(sorted(tags.items(), key=lambda pair: (-pair[1], pair[0]))[:20])
+    if tags:
+        named = ", ".join(f"{count:,} {name}" for name, count in list(commonest.items())[:5])
+        report.log(f"left out {tags.total():,} tags and comments, most often {named}")
+    metrics = {"lost_images": dict(sorted(lost.items())), DROPPED_MARKUP: commonest}
+    return commit(spec, files, count_rows(catalogue), metrics)
 
 
 def measure_page(page: PageRecord, max_pixels: int) -> Row:
@@ -107,6 +115,7 @@ def measure_page(page: PageRecord, max_pixels: int) -> Row:
             "bytes": len(text) + sum(map(len, page.images)),
             "text_bytes": len(text),
             "navigation_characters": page.navigation_characters,
+            DROPPED_MARKUP: list(page.dropped_markup),
             "pictures": decoded,
             "lost_images": [image["reason"] for image in images if image["reason"]],
             "thumbnail": largest.get("thumbnail"),

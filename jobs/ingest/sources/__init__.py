@@ -214,6 +214,8 @@ class PageRecord(Selectable):
     reason: str | None = None
     detail: str | None = None
     metadata: str | None = None
+    dropped_markup: tuple[str, ...] = ()
+    """The name of each template tag, directive or comment that gave neither text nor an image."""
 
 
 AnyRecord = Record | EditRecord | DialogueRecord | VideoRecord | TextRecord | PageRecord

@@ -28,7 +28,7 @@ import json
 import logging
 from collections.abc import Callable, Container, Sequence
 from dataclasses import dataclass, field, replace
-from functools import lru_cache
+from functools import lru_cache, partial
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import BASE_FAMILY
@@ -41,13 +41,22 @@ from nextscale.infra.system.terminal_text import printable
 from nextscale.jobs.common.fingerprints.places import as_compared
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.compat.earlier_listings import CORRECTED_SOURCES, CURRENT_READERS, find_earlier_setting
+from nextscale.jobs.compat.earlier_pages import EarlierPageSetting
 from nextscale.jobs.ingest.sources import is_text
 from nextscale.jobs.ingest.sources.listings.changed_files import is_missing_file
 from nextscale.jobs.ingest.sources.listings.entries import without_columns
 from nextscale.jobs.ingest.sources.listings.stamps import revise_versions
 from nextscale.jobs.ingest.sources.places import Root
 from nextscale.jobs.ingest.sources.read import reader_of
-from nextscale.jobs.ingest.sources.settings import FolderSource, Listed, Mix, OneSource, Source, part_of
+from nextscale.jobs.ingest.sources.settings import (
+    FolderSource,
+    Listed,
+    Mix,
+    OneSource,
+    PageFolderSource,
+    Source,
+    part_of,
+)
 from nextscale.jobs.ingest.sources.shards import Shard, publish_shards
 from nextscale.jobs.ingest.sources.survey.advice import NoRecordsError
 from nextscale.jobs.ingest.sources.survey.inventory import (
@@ -259,7 +268,7 @@ def _settings(recipe: Recipe) -> list[Setting]:
 
 
 def _has_corrected_reader(source: Source) -> bool:
-    return any(isinstance(one, CORRECTED_SOURCES) for one in _parts(source).values())
+    return any(isinstance(one, (*CORRECTED_SOURCES, PageFolderSource)) for one in _parts(source).values())
 
 
 def _list_with_earlier_readers(
@@ -277,8 +286,12 @@ def _list_with_earlier_readers(
         return None
     if not (current := _read_fingerprints(home, family, source)):
         return None
+    make_setting: Callable[..., Setting] = earlier
+    if any(isinstance(one, PageFolderSource) for one in _parts(source).values()):
+        listings, inventory = raw_outputs(recipe, home, family).values(), _inventory_uri(home, family, source)
+        make_setting = partial(EarlierPageSetting, listings=tuple(listings), inventory=inventory)
     try:
-        found = _list(_owner(recipe, family), source, home, _settings(recipe), earlier, record=record)
+        found = _list(_owner(recipe, family), source, home, _settings(recipe), make_setting, record=record)
     except UserError as error:
         # A storage failure does not show that the source has changed.
         if isinstance(error.__cause__, OSError):
@@ -333,7 +346,7 @@ def _list(
     source: Source,
     home: str | None = None,
     settings: Sequence[Setting] = (),
-    setting_type: type[Setting] = Setting,
+    setting_type: Callable[..., Setting] = Setting,
     *,
     record: bool = False,
 ) -> _ListedSource:

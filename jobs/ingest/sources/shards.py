@@ -73,6 +73,8 @@ class Shard:
     """The name of the mix's part that the shard belongs to. It is empty if the source is not a mix."""
     offsets_uri: str | None = field(default=None, compare=False, repr=False)
     """The cache file for the offsets in the shard's tar, if the shard was read from a listing in a home."""
+    home: str | None = field(default=None, compare=False, repr=False)
+    """The home from whose listing the shard was read, if any."""
 
 
 def in_parts(items: Iterable[T], size: int, key: Callable[[T], object]) -> Iterator[list[T]]:
@@ -119,10 +121,10 @@ def read_shards(folder: str) -> list[Shard]:
     for row in rows:
         if storage.is_way(row["uri"]):
             row["uri"] = storage.follow(folder, row["uri"])
-    shards = []
+    shards, home = [], found["home"] if (found := _OUTPUT.fullmatch(folder)) else None
     for (name, part, records, start), group in groupby(rows, itemgetter("shard", "part", "records", "start")):
         files = tuple(map(_file, group))
-        shards.append(Shard(name, files, records, start, part, _locate_offsets(folder, files[0])))
+        shards.append(Shard(name, files, records, start, part, _locate_offsets(folder, files[0]), home))
     return shards
 
 

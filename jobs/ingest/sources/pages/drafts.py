@@ -68,14 +68,21 @@ class DraftBuilder:
         self._choices.append(() if problem else choices)
         require_at_most(len(self._slots), MAX_IMAGES, "images")
 
-    def build(self, place: str, metadata: str | None = None, navigation_characters: int = 0) -> Draft:
-        """Return the draft of the page at a location."""
+    def build(
+        self,
+        place: str,
+        metadata: str | None = None,
+        navigation_characters: int = 0,
+        dropped: tuple[str, ...] = (),
+    ) -> Draft:
+        """Return the draft of the page at a location. See `PageRecord` for the fields."""
         record = PageRecord(
             place,
             "".join(self._texts),
             slots=tuple(self._slots),
             metadata=metadata,
             navigation_characters=navigation_characters,
+            dropped_markup=dropped,
         )
         return Draft(record, tuple(self._choices))
 

@@ -30,7 +30,7 @@ from nextscale.jobs.ingest.sources.pages.drafts import MAX_FILE_BYTES, Draft
 from nextscale.jobs.ingest.sources.pages.image_paths import ImageFinder
 from nextscale.jobs.ingest.sources.pages.loading import PageLoader, format_path_key
 from nextscale.jobs.ingest.sources.readers.edit_files import leaves
-from nextscale.jobs.ingest.sources.settings import PageFolderSource
+from nextscale.jobs.ingest.sources.settings import PageFolderSource, as_names
 from nextscale.jobs.ingest.sources.shards import Shard
 from nextscale.jobs.ingest.sources.survey.file_types import FileType, file_type, format_count
 
@@ -54,7 +54,7 @@ class Outline:
 def list_shards(source: PageFolderSource, files: Sequence[FileInfo]) -> Listing:
     """Split the pages into shards of `shard_records` pages, each with the image files that they show."""
     folder = storage.absolute(source.uri).rstrip("/")
-    pages, finder = select_pages(folder, files), index_images(folder, files)
+    pages, finder = select_pages(folder, files), index_images(folder, files, as_names(source.exclude))
     listing, absent = Listing(), Counter[bool]()
     for start in range(0, len(pages), source.shard_records):
         own, keys = pages[start : start + source.shard_records], defaultdict[FileInfo, set[str]](set)
@@ -107,10 +107,10 @@ def find_saved_files(pages: Sequence[FileInfo], files: Sequence[FileInfo]) -> se
     return {file.uri for file in files if (saved := _SAVED_FOLDER.match(file.uri)) and saved[1] in stems}
 
 
-def index_images(folder: str, files: Sequence[FileInfo]) -> ImageFinder:
+def index_images(folder: str, files: Sequence[FileInfo], exclude: Sequence[str] = ()) -> ImageFinder:
     """Index the files that may be images. Browsers save some images without an extension."""
     possible = (file for file in files if file_type(file.uri) in (FileType.IMAGE, FileType.OTHER))
-    return ImageFinder(folder, (file for file in possible if not is_page(file.uri)))
+    return ImageFinder(folder, (file for file in possible if not is_page(file.uri)), exclude)
 
 
 @lru_cache(maxsize=1 << 16)

@@ -1,7 +1,7 @@
 """Extract the text and the images of an HTML page in reading order.
 
-The text is plain, apart from Markdown's marks for headings, list items and table cells. Links keep their
-text, and preformatted text keeps its whitespace.
+The text is plain, apart from Markdown's marks for headings, list items and table cells, and the marks of
+`notation.py`. Links keep their text, and preformatted text keeps its whitespace.
 """
 
 from __future__ import annotations
@@ -10,80 +10,61 @@ import re
 from collections import Counter
 from collections.abc import Mapping
 
-from lxml import etree
-
-from nextscale.jobs.ingest.sources.pages.drafts import Draft, DraftBuilder, PageError, require_at_most
+from nextscale.jobs.ingest.sources.pages import notation
+from nextscale.jobs.ingest.sources.pages.drafts import (
+    MAX_IMAGES,
+    MAX_TEXT_CHARACTERS,
+    Draft,
+    DraftBuilder,
+    PageError,
+    require_at_most,
+)
+from nextscale.jobs.ingest.sources.pages.html_tables import align_tables
+from nextscale.jobs.ingest.sources.pages.html_tree import (
+    CELLS,
+    IMAGES,
+    LINES,
+    PARAGRAPHS,
+    count_characters,
+    parse_tree,
+    remove_hidden,
+    remove_unseen,
+)
 from nextscale.jobs.ingest.sources.pages.image_tags import Element, find_shown_side, list_versions
-from nextscale.jobs.ingest.sources.pages.navigation import NavigationFinder
+from nextscale.jobs.ingest.sources.pages.site_markup import Converted
 from nextscale.jobs.ingest.sources.tabular.values import canonical
 
-MAX_CHARACTERS, MAX_TAGS, MAX_DEPTH, MAX_ATTRIBUTES = 8_000_000, 100_000, 256, 256
-"""The limits of an HTML page without its embedded images."""
-
-_UNSEEN = "title script style template svg iframe select textarea video audio annotation"
-_PARAGRAPHS = (
-    "address article aside blockquote center details div dl fieldset figcaption figure footer "
-    "h1 h2 h3 h4 h5 h6 header hr main ol p pre section table ul"
-)
-_GAPS = {
-    **dict.fromkeys(_PARAGRAPHS.split(), "\n\n"),
-    **dict.fromkeys(("br", "caption", "dd", "dt", "li", "summary", "tr"), "\n"),
-    **dict.fromkeys(("td", "th"), " | "),
-}
-_IMAGES = ("img", "amp-img")
-_END = re.compile(r"</(body|html)\s*>|<wbr>", re.IGNORECASE)
-"""The tags that libxml2 treats unlike a browser: it would drop the text after them, or nest it."""
-_HIDDEN = re.compile(r"display\s*:\s*none", re.IGNORECASE)
-_STANDS_FOR_TEXT = re.compile(r"\b(math|(la)?tex|equation|formula\w*|emoji|smiley)\b")
-"""The pattern of the classes of images that are replaced by their `alt` text, as a sentence needs them."""
+_GAPS = dict.fromkeys(PARAGRAPHS, "\n\n") | dict.fromkeys(LINES, "\n") | dict.fromkeys(CELLS, " | ")
 _OPT_OUT = re.compile(r"\b(noai|noimageai|noml)\b")
 
 
-def parse_html(place: str, markup: str, embedded: Mapping[str, bytes], metadata: Mapping[str, str]) -> Draft:
+def parse_html(place: str, page: Converted, embedded: Mapping[str, bytes]) -> Draft:
     """Build the draft of a page. `embedded` comes from `extract_data_uris`.
 
     Raises:
         PageError: the page exceeds a limit, or opts out of training.
     """
-    root = _parse_tree(markup)
+    root = parse_tree(page.markup)
     _respect_opt_out(root)
     stated = {"title": root.xpath("normalize-space(head/title)"), "lang": root.get("lang")}
-    metadata = {name: str(value) for name, value in stated.items() if value} | dict(metadata)
-    etree.strip_elements(root, *_UNSEEN.split(), with_tail=False)
-    for fallback in list(root.iter("noscript")):
-        _unwrap_fallback(fallback)
-    extractor = _Extractor(root, embedded)
-    extractor.visit(root)
-    return extractor.page.build(place, canonical(metadata), extractor.navigation_characters)
+    metadata = {name: str(value) for name, value in stated.items() if value} | dict(page.fields)
+    dropped = [*page.dropped, *notation.rewrite_formulas(root)]
+    remove_unseen(root)
+    problems = dict.fromkeys(notation.replace_text_images(root), "replaced_by_text")
+    characters, outside = remove_hidden(root)
+    # The limits are checked here too, so that a page beyond one is refused before the slow steps.
+    require_at_most(count_characters(root.text_content()), MAX_TEXT_CHARACTERS, "characters of text")
+    require_at_most(sum(1 for _ in root.iter(*IMAGES)), MAX_IMAGES, "images")
+    notation.mark_styles(root)
+    if not page.is_only_content:
+        # A folder of Markdown should not load trafilatura.
+        from nextscale.jobs.ingest.sources.pages.main_content import remove_boilerplate
 
-
-def _parse_tree(markup: str) -> Element:
-    require_at_most(len(markup), MAX_CHARACTERS, "characters of HTML")
-    require_at_most(markup.count("<"), MAX_TAGS, "tags")
-    data = f"{_END.sub('', markup)}<p>".encode()
-    # Without `huge_tree`, libxml2 stops at its own limits and returns a part of the page.
-    options = {"encoding": "utf-8", "huge_tree": True, "remove_comments": True, "remove_pis": True}
-    # The first pass builds no tree, which would take quadratic time in the number of a tag's attributes.
-    etree.fromstring(data, etree.HTMLParser(target=_LimitChecker(), **options))
-    root = etree.fromstring(data, etree.HTMLParser(**options))
-    return etree.Element("html") if root is None else root
-
-
-class _LimitChecker:
-    """A target for lxml's parser, which raises a `PageError` at the first tag beyond a limit."""
-
-    _depth = 0
-
-    def start(self, _tag: str, attributes: Mapping[str, str]) -> None:
-        self._depth += 1
-        require_at_most(self._depth, MAX_DEPTH, "levels of nesting", "page_too_deep")
-        require_at_most(len(attributes), MAX_ATTRIBUTES, "attributes in a tag")
-
-    def end(self, _tag: str) -> None:
-        self._depth -= 1
-
-    def close(self) -> None:
-        pass
+        more, images = remove_boilerplate(root)
+        characters, outside = characters + more, outside | images
+    writer = _Writer(root, embedded, problems | dict.fromkeys(outside, "navigation"))
+    writer.visit(root)
+    return writer.page.build(place, canonical(metadata), characters, tuple(dropped))
 
 
 def _respect_opt_out(root: Element) -> None:
@@ -93,41 +74,28 @@ def _respect_opt_out(root: Element) -> None:
             raise PageError("noai", f"its meta tag {name} says {content!a:.100}")
 
 
-def _unwrap_fallback(noscript: Element) -> None:
-    """Reduce a `noscript` element to its images. After a placeholder, its image is a version of that one."""
-    images, before = [dict(one.attrib) for one in noscript.iter("img")], noscript.getprevious()
-    noscript.clear(keep_tail=True)
-    addresses = [re.sub(r"[\x00-\x1f\ufffe\uffff]", "", one.get("src", "")) for one in images]
-    if len(images) == 1 and before is not None and before.tag == "img" and not (before.tail or "").strip():
-        before.set("data-lazy", addresses.pop())
-    for address in addresses:
-        etree.SubElement(noscript, "img", src=address)
-
-
-class _Extractor:
+class _Writer:
     """A visitor that adds the content of a page's elements to `page`."""
 
-    def __init__(self, root: Element, embedded: Mapping[str, bytes]) -> None:
-        self.page, self.navigation_characters = DraftBuilder(), 0
+    def __init__(self, root: Element, embedded: Mapping[str, bytes], problems: Mapping[Element, str]) -> None:
+        self.page, self._problems = DraftBuilder(), problems
         self._embedded, self._base = embedded, str(root.xpath("string(//base/@href)"))
-        self._finder = NavigationFinder(root)
+        self._blank_columns = align_tables(root)
         self._items = Counter[Element]()
-        self._mark = ""  # The mark of a heading or list item waits for the element's first text.
+        self._mark = ""  # The mark of a heading, list item or cell waits for the element's first text.
 
     def visit(self, element: Element, is_preformatted: bool = False) -> None:
         """Add an element and its descendants, but not the text that follows it."""
         gap = _GAPS.get(element.tag, "")
         self.page.separate(gap)
-        if _is_hidden(element) or self._finder.is_navigation(element):
-            self.navigation_characters += self._finder.amounts[element].characters
-            for image in element.iter(*_IMAGES):
-                self._add_image(image, "navigation")
-            return
-        if element.tag in _IMAGES:
-            self._add_image(element, None)
+        # Most elements of a page are boilerplate, of which only the images are left to report.
+        if element.tag in IMAGES or (gap == "\n\n" and not element.text_content().strip()):
+            for image in element.iter(*IMAGES):
+                versions = list_versions(image, self._base, self._embedded)
+                self.page.add_image(versions or ("",), self._problems.get(image), find_shown_side(image))
             return
         is_preformatted |= element.tag == "pre"
-        mark = self._choose_mark(element)
+        mark = self._choose_mark(element) if gap else ""
         self._mark = mark or self._mark
         self._add_text(element.text, is_preformatted)
         for child in element:
@@ -140,7 +108,7 @@ class _Extractor:
         if re.fullmatch("h[1-6]", element.tag):
             return f"{'#' * int(element.tag[1])} "
         if element.tag != "li":
-            return ""
+            return "| " * self._blank_columns.get(element, 0)
         if (parent := element.getparent()).tag != "ol":
             return "- "
         self._items[parent] += 1
@@ -162,21 +130,3 @@ class _Extractor:
             self.page.add_text(self._mark + inner)
             self._mark = ""
         self.page.separate(after)
-
-    def _add_image(self, image: Element, problem: str | None) -> None:
-        if not problem and image.get("alt") and _STANDS_FOR_TEXT.search(image.get("class", "")):
-            self._add_text(image.get("alt"), is_preformatted=False)
-            problem = "replaced_by_text"
-        versions = list_versions(image, self._base, self._embedded)
-        self.page.add_image(versions or ("",), problem, find_shown_side(image))
-
-
-def _is_hidden(element: Element) -> bool:
-    """Return whether an element is invisible, or is a button. Some pages hide their body until it loads."""
-    if element.tag in ("html", "body") or element.get("role") == "tabpanel":
-        return False
-    if element.tag == "button":  # A button around an image enlarges it.
-        return element.find(".//img") is None
-    return element.get("hidden") not in (None, "until-found") or bool(
-        _HIDDEN.search(element.get("style", ""))
-    )

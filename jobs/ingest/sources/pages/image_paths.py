@@ -1,19 +1,25 @@
 """Find the file that a page means by an image's address, among the files that are listed for its source.
 
-Addresses are only looked up, and never opened. So no address can lead out of the source's folder.
+Addresses are only looked up, and never opened. So no address can lead out of the source's folder. Hidden
+folders are not listed with the source, so one is listed here when an address names it.
 """
 
 from __future__ import annotations
 
+import os
 import posixpath
 import re
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
+from functools import cache
 from itertools import product
 from unicodedata import normalize
 from urllib.parse import unquote
 
+from nextscale.infra.files import storage
 from nextscale.infra.files.storage import FileInfo
+from nextscale.jobs.ingest.sources.names import PICTURES, split
+from nextscale.jobs.ingest.sources.selection.patterns import matches_any
 
 BY_NAME = "name:"
 """The prefix of an address that gives only a file's name, in whichever folder, as Obsidian's links do."""
@@ -29,7 +35,11 @@ _PUBLISHED_FOLDERS = ("", "static", "public")
 class ImageFinder:
     """An index of a source's files by their path below its folder."""
 
-    def __init__(self, folder: str, files: Iterable[FileInfo]) -> None:
+    def __init__(self, folder: str, files: Iterable[FileInfo], exclude: Sequence[str] = ()) -> None:
+        """Index the `files` below `folder`. `exclude` has the source's patterns, for hidden folders."""
+        self._folder, self._exclude = folder, exclude
+        self._hidden: dict[str, dict[str, FileInfo]] = {}
+        self._is_vault = cache(self._find_vault)
         self._files = {file.uri[len(folder) + 1 :]: file for file in files}
         self._folded = {_fold(path): file for path, file in self._files.items()}
         self._by_name = defaultdict[str, list[FileInfo]](list)
@@ -40,14 +50,42 @@ class ImageFinder:
         """Return the file for an address in the page with the relative path `page`, or None."""
         if address.startswith(BY_NAME):
             name = address.removeprefix(BY_NAME)
-            named = self._by_name.get(_fold(name), [])
-            return self.find(page, name) or (named[0] if len(named) == 1 else None)
+            return self.find(page, name) or self._find_by_name(name)
         if _SCHEME.match(address):
             return None
         for path in (one for spelling in _list_spellings(address) for one in _iter_paths(page, spelling)):
-            if file := self._files.get(path) or self._folded.get(_fold(path)):
+            if file := self._files.get(path) or self._folded.get(_fold(path)) or self._find_hidden(path):
                 return file
-        return None
+        is_short = "/" not in address and self._is_vault(posixpath.dirname(page))
+        return self._find_by_name(address) if is_short else None
+
+    def _find_by_name(self, name: str) -> FileInfo | None:
+        """Return the only file with a name, in whichever folder."""
+        named = self._by_name.get(_fold(name)) or self._by_name.get(_fold(unquote(name)), [])
+        return named[0] if len(named) == 1 else None
+
+    def _find_vault(self, path: str) -> bool:
+        """Return whether a subfolder is in a vault of Obsidian, whose links may give only a file's name."""
+        has_settings = ".obsidian" in storage.list_folders(storage.join(self._folder, path))
+        return has_settings or (bool(path) and self._is_vault(posixpath.dirname(path)))
+
+    def _find_hidden(self, path: str) -> FileInfo | None:
+        """Return the image at a path in a hidden folder, such as GitBook's `.gitbook/assets`."""
+        names = path.split("/")
+        depth = max((n for n, name in enumerate(names[:-1], 1) if name.startswith(".")), default=0)
+        if not depth or ".." in names or split(path)[1] not in PICTURES or matches_any(path, self._exclude):
+            return None
+        if (hidden := "/".join(names[:depth])) not in self._hidden:
+            self._hidden[hidden] = {file.uri: file for file in self._list_hidden(names[:depth])}
+        return self._hidden[hidden].get(f"{self._folder}/{path}")
+
+    def _list_hidden(self, names: Sequence[str]) -> list[FileInfo]:
+        """List the folder with this path, unless it does not exist or lies behind a symbolic link."""
+        folder = self._folder
+        for name in names:
+            if name not in storage.list_folders(folder) or os.path.islink(folder := f"{folder}/{name}"):
+                return []
+        return storage.list_everything(folder)[0]
 
 
 def leaves_folder(page: str, address: str) -> bool:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import base64
 import posixpath
 import re
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice
 from typing import Any
@@ -70,16 +70,16 @@ def find_shown_side(image: Element) -> int | None:
 
 
 def _iter_addresses(image: Element) -> Iterator[str]:
-    yield from _list_by_size(image)
+    pictures = islice(image.iterancestors("picture"), 1)
+    sources = [source for one in pictures for source in islice(one.iter("source"), _MAX_VERSIONS)]
+    yield from _list_by_size([image, *sources])
     yield from (image.get(name, "") for name in (*_LAZY, "src"))
-    for picture in islice(image.iterancestors("picture"), 1):
-        for source in islice(picture.iter("source"), _MAX_VERSIONS):
-            yield from _list_by_size(source)
 
 
-def _list_by_size(element: Element) -> list[str]:
+def _list_by_size(elements: Sequence[Element]) -> list[str]:
     found = [
         pair
+        for element in elements
         for name in _SETS
         for pair in _CANDIDATE.findall(element.get(name, ""), 0, _MAX_VERSIONS * _MAX_ADDRESS)
     ]

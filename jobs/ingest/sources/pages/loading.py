@@ -21,7 +21,7 @@ from nextscale.jobs.ingest.sources.listings.entries import facts_of
 from nextscale.jobs.ingest.sources.mapped.cells import Media, is_url
 from nextscale.jobs.ingest.sources.mapped.media import Loader, UnusableError
 from nextscale.jobs.ingest.sources.pages.drafts import Draft, name_image
-from nextscale.jobs.ingest.sources.pages.image_paths import leaves_folder
+from nextscale.jobs.ingest.sources.pages.image_paths import BY_NAME, leaves_folder
 from nextscale.jobs.ingest.sources.places import Root
 from nextscale.jobs.ingest.sources.settings import PageSource
 from nextscale.jobs.ingest.sources.shards import Shard
@@ -69,7 +69,7 @@ class PageLoader:
         """Yield the wanted pages with their images, except pages that the download stage has not kept."""
         drafts = (one for one in drafts if wanted is None or one.record.source in wanted)
         if not (ledger := self._read_ledger(LEDGER)):
-            yield from (self._complete(draft, None) for draft in drafts)
+            yield from (self._complete(draft, {}) for draft in drafts)
             return
         kept = {row["source"] for row in ledger if row["status"] == "kept"}
         kept = kept if wanted is None else kept & set(map(self._root.name, wanted))
@@ -92,7 +92,7 @@ class PageLoader:
             row for uri in uris for row in read_table(uri, ["source", "url", "status", "reason"]).to_pylist()
         ]
 
-    def _complete(self, draft: Draft, downloads: _Downloads | None) -> PageRecord:
+    def _complete(self, draft: Draft, downloads: _Downloads) -> PageRecord:
         page, slots, images, room = draft.record, list(draft.record.slots), [], MAX_IMAGE_BYTES
         for number, versions in enumerate(draft.choices):
             if not versions:
@@ -105,7 +105,7 @@ class PageLoader:
                 if (problem := error.args[0]) == SOURCE_CHANGED:
                     return make_changed_record(PageRecord, page.source)
             file = self._files.get(self._format_key(page, chosen))
-            name = self._root.name(file.uri) if file else name_image(chosen)
+            name = self._root.name(file.uri) if file else name_image(chosen).removeprefix(BY_NAME)
             slots[number] = replace(slots[number], name=name, problem=problem)
         return replace(page, slots=tuple(slots), images=tuple(images))
 
@@ -119,9 +119,9 @@ class PageLoader:
         largest = max(versions, key=size_of)
         return largest if size_of(largest) >= _PLACEHOLDER_BYTES else next(filter(is_url, versions), largest)
 
-    def _read(self, page: PageRecord, image: Media, downloads: _Downloads | None, limit: int) -> bytes:
+    def _read(self, page: PageRecord, image: Media, downloads: _Downloads, limit: int) -> bytes:
         if isinstance(image, str) and is_url(image):
-            image = "not_downloaded" if downloads is None else downloads.get(image, SOURCE_CHANGED)
+            image = downloads.get(image, "not_downloaded")
             if isinstance(image, str):
                 raise UnusableError(image)
         if isinstance(image, bytes):

@@ -30,6 +30,9 @@ from nextscale.jobs.ingest.sources.text_files.lines import packed_copies
 
 WANTED = "Parquet or JSON files with pages"
 
+_OBELICS_SEPARATOR = "END_OF_DOCUMENT_TOKEN_TO_BE_REPLACED"
+"""The placeholder with which OBELICS separates the stories of one page."""
+
 
 def list_shards(source: PageTableSource, files: Sequence[FileInfo]) -> Listing:
     """Split every table that has the dataset's columns into shards of `shard_records` pages."""
@@ -109,8 +112,9 @@ def _add_parallel(page: DraftBuilder, texts: list[str | None], images: list[Any]
     if len(texts) != len(images):
         raise PageError("bad_page", f"{len(texts)} entries in 'texts', but {len(images)} in 'images'")
     for text, image in zip(texts, as_media(images), strict=True):
-        page.add_text((text or "").strip())
-        page.separate("\n\n")
+        for part in (text or "").split(_OBELICS_SEPARATOR):
+            page.add_text(part.strip())
+            page.separate("\n\n")
         if image:
             page.add_image((image,))
 
