@@ -25,6 +25,7 @@ from nextscale.assets.checks import (
     stored_embeddings,
     thresholds_hold,
 )
+from nextscale.assets.checks.folder_captions import FOLDER_CAPTIONS
 from nextscale.assets.checks.held_out_captions import HELD_OUT_CAPTIONS
 from nextscale.assets.curate.embedding_stages import StageEncoder
 from nextscale.assets.curate.plugin_stages import per_record_asset, score_assets
@@ -267,6 +268,7 @@ def _document_assets(recipe: Recipe, source: Source, captions: Captions | None) 
     fields = vlm_asset_fields("4", captioner)
     if "{folder}" in (curation.captions.fallback or "") or (crops and captioner):
         fields |= add_correction(fields, source, "6", f"{_CLASS_CORRECTION}, and a model captions the crop")
+    folder_checks = (FOLDER_CAPTIONS,) if "{folder}" in (curation.captions.fallback or "") else ()
     split_checks = () if isinstance(source, Drawn) else (HELD_OUT_CAPTIONS,)
     described = [per_record_asset(CAPTIONER, "t2i/scored", plugin, source, max_bytes)] if plugin else []
     return [
@@ -292,7 +294,7 @@ def _document_assets(recipe: Recipe, source: Source, captions: Captions | None) 
             ("t2i/deduplicated", *(one.key for one in described)),
             CaptionSettings(source=source, captions=curation.captions, vlm=captioner, crops=crops),
             "The curated documents: images with clean captions, as WebDataset tars.",
-            (UNIQUE_IDS, ANSWERED, DECODABLE, DOCUMENTS, CAPTIONS, *split_checks),
+            (UNIQUE_IDS, ANSWERED, DECODABLE, DOCUMENTS, CAPTIONS, *split_checks, *folder_checks),
             thresholds={"vlm": SPEED_ONLY},
             tokens="t2i",
             **fields,

@@ -19,6 +19,14 @@ _ORGANISING = re.compile(
 )
 """The pattern of folders that only organise files, such as `images`, `part-3` and img2dataset's `00012`."""
 
+_UNDESCRIPTIVE = re.compile(
+    r"(?i)\d{3}(?-i:[A-Z_][A-Z\d_]{4})|[a-z]{0,4}[-_ ]?\d[\d\W_]*[a-z]?|[\da-f-]{16,}|"
+    r"(?:(?:new|untitled)(?: folder)?|camera(?: roll| uploads)?|photos from|whatsapp images|screenshots|"
+    r"misc|others?|unsorted|te?mp|backup|export|import|class|folder|set|sent|desktop|"
+    r"(?:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)[a-z]*(?=\W+\d))[\d\W_]*"
+)
+"""The pattern of a folder that a camera, a date, a number or a default has named."""
+
 _ROW = re.compile(r"(?is)(\.(?:parquet|parq|pq|jsonl?|ndjson|csv|tsv|txt)(?:\.\w+)?)#\d+.*")
 _GENERATED = re.compile(r"(?:^|/)scenes:-?\d+[/#]")
 """The pattern of the name of a synthetic image, whose slashes separate settings and not folders."""
@@ -49,6 +57,12 @@ def find_classes(names: Iterable[str]) -> dict[str, str]:
 def describe_class(path: str) -> str:
     """Return the caption text for a class: `pets/maine_coon` gives `maine coon`."""
     return path.rpartition("/")[2].replace("_", " ")
+
+
+def is_descriptive(path: str) -> bool:
+    """Return whether a class may say what its photos show, unlike `100APPLE`, a date or `New folder`."""
+    name = path.rpartition("/")[2]
+    return not _UNDESCRIPTIVE.fullmatch(name) and re.search(r"[^\W\d_]", name) is not None
 
 
 def _keep_descriptive(folder: str, splits: Collection[str]) -> str:

@@ -498,13 +498,15 @@ _Folder = Annotated[str, Field(min_length=1)]
 
 
 class PairsSource(Listed):
-    """Image edits in two folders, before and after, whose images are paired by name without the extension."""
+    """Image edits in two folders or with two kinds of name, paired by name without the extension."""
 
     kind: Literal["pairs"] = "pairs"
     inputs: _Folder | Annotated[tuple[_Folder, ...], Field(min_length=1)] = "control"
-    """The folder below `uri` with the images before the edit, or a list with a folder for each input."""
+    """The folder below `uri` with the images before the edit, or a list with a folder for each input. A
+    pattern such as `*_before` or `*/before` names files instead, with `*` for the name of the edit.
+    """
     outputs: str = Field(default="target", min_length=1)
-    """The folder below `uri` with the images after the edit."""
+    """The folder below `uri` with the images after the edit, or a pattern such as `*_after`."""
     instruction: str | None = None
     """The instruction for pairs that have no `.txt` file of the same name in either folder."""
     shard_records: int = Field(default=256, ge=1)

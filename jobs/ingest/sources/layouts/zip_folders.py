@@ -11,7 +11,7 @@ from nextscale.jobs.ingest.sources.layouts.list_rows import may_be_list
 from nextscale.jobs.ingest.sources.layouts.zips import DamagedZipError, members, name_in_archive
 from nextscale.jobs.ingest.sources.listings.entries import with_facts
 from nextscale.jobs.ingest.sources.listings.listing import Listing
-from nextscale.jobs.ingest.sources.names import split
+from nextscale.jobs.ingest.sources.names import is_page, split
 
 
 def with_members(
@@ -45,12 +45,23 @@ def with_members(
         if any(split(file.uri)[1] in kind for file in packed):
             found += inside
             listing.companions.add(archive.uri)
+            _warn_about_pages(archive, inside, listing)
         else:
             unopened[archive.uri] = [file for file in packed if may_be_list(file)]
             found += [archive, *unopened[archive.uri]]
     if opened := len(archives) - len(unopened):
         listing.notes.append(f"zip files that are read in place: {opened:,}")
     return found, unopened
+
+
+def _warn_about_pages(archive: FileInfo, inside: Sequence[FileInfo], listing: Listing) -> None:
+    """Warn if a zip file holds pages besides a README, as the export of a wiki does."""
+    names = (file.uri.replace("#", "/").rpartition("/")[2].lower() for file in inside if is_page(file.uri))
+    if (count := sum(not name.startswith(("readme", "licen")) for name in names)) > 1:
+        name = archive.uri.rpartition("/")[2]
+        listing.add_warning(
+            f"{count:,} pages in {name} are left out. Unpack it to read them with their images"
+        )
 
 
 def _content(archive: FileInfo, listing: Listing) -> list[FileInfo]:

@@ -2,7 +2,8 @@
 
 For example, `control/1.png` is the input, `target/1.jpg` the output, and `target/1.txt` the instruction.
 Several inputs are numbered, as in `control/1_0.png` and `control/1_1.png`. Like the caption of an image, the
-instruction can also come from a list such as `metadata.csv`, or from a `.json` sidecar.
+instruction can also come from a list such as `metadata.csv`, or from a `.json` sidecar. Pairs such as
+`1_before.png` and `1_after.png` are read as if they were in two folders (see `layouts/pair_names.py`).
 """
 
 from __future__ import annotations
@@ -24,6 +25,7 @@ from nextscale.infra.files.text import decode_text
 from nextscale.infra.outputs.catalogue import SOURCE_CHANGED
 from nextscale.jobs.ingest.sources import UNREADABLE, EditRecord, json_caption
 from nextscale.jobs.ingest.sources.layouts.lists import Lists
+from nextscale.jobs.ingest.sources.layouts.pair_names import is_pattern, sort_into_folders
 from nextscale.jobs.ingest.sources.layouts.paths import Tree
 from nextscale.jobs.ingest.sources.layouts.sidecars import parse_sidecar
 from nextscale.jobs.ingest.sources.listings.changed_files import CHANGED_DETAIL, is_missing_file
@@ -67,6 +69,9 @@ def list_shards(source: PairsSource, files: Sequence[FileInfo]) -> Listing:
     for key, folder in (*(("inputs", one) for one in as_names(source.inputs)), ("outputs", source.outputs)):
         if not any(_images(paths, folder) for paths in named):
             there = ", ".join(sorted({path.partition("/")[0] for path in known if "/" in path})[:5]) or "none"
+            if is_pattern(folder):
+                fix = "Give `inputs` and `outputs` each a path without its extension, with one * for the name"
+                raise UserError(f"no image is named like {folder}", source.uri, fix)
             raise UserError(
                 f"no images in {folder}/", source.uri, f"Set `{key}` to their folder; found: {there}"
             )
@@ -97,6 +102,9 @@ def group_files(source: PairsSource, shard: Shard) -> list[list[FileInfo]]:
 def find_output(source: PairsSource, edit: Sequence[FileInfo]) -> FileInfo:
     """Return the file after which an edit is named: its output, or its first image if it has no output."""
     images = [file for file in edit if _is_image(file.uri)] or edit
+    if is_pattern(source.outputs):
+        known = _index_files(source, images)
+        return next((known[path] for path in _images(list(known), source.outputs)), images[0])
     root = storage.absolute(source.uri).rstrip("/")
     return next((file for file in images if f"/{source.outputs}/" in file.uri[len(root) :]), images[0])
 
@@ -124,6 +132,9 @@ def _index_files(source: PairsSource, files: Sequence[FileInfo]) -> Files:
     starts = tuple(f"{folder}/" for folder in folders)
     if any(path.startswith(starts) for path in known):
         return known
+    if all(map(is_pattern, folders)):
+        moved = sort_into_folders(known, folders)
+        return {moved.get(path, path): file for path, file in known.items()}
 
     def move_split(path: str) -> str:
         first, _, rest = path.partition("/")

@@ -110,7 +110,8 @@ class SplitLists:
         """Warn about the first file that gave no splits although its name or its size suggests some."""
         for file in () if self._column else files:
             name = base_name(file)
-            is_apart = is_split(name) and find_keyword(name) != TRAIN
+            bare = re.sub(r"(?i)[-_]?(list|files|ids|names)(?=\d*\Z)", "", name)  # UCF101 has `testlist01`.
+            is_apart = is_split(bare) and find_keyword(bare) != TRAIN
             is_too_large = file.bytes > MAX_WHOLE_BYTES and not any(_iter_rows(file))
             if file.bytes and (is_apart or is_too_large or _covers_all_splits(name)):
                 why = (

@@ -6,6 +6,7 @@ import re
 from collections.abc import Iterator, Sequence
 from itertools import islice
 
+from nextscale.jobs.ingest.sources.layouts.pair_names import is_pattern
 from nextscale.jobs.ingest.sources.mapped.cells import holds_image, list_columns, top_column
 from nextscale.jobs.ingest.sources.read import sample_cells
 from nextscale.jobs.ingest.sources.settings import (
@@ -46,7 +47,7 @@ def list_guesses(proposal: Proposal, setting: Setting) -> Iterator[str]:
     if isinstance(source, PairsSource) and source.outputs == proposed.get("outputs"):
         before, swapped = _swap(as_names(source.inputs), source.outputs)
         option = f"{set_option('inputs', swapped)} {set_option('outputs', before)}"
-        yield _describe_direction("folder", before, source.outputs, option)
+        yield _describe_direction("file" if is_pattern(before) else "folder", before, source.outputs, option)
     if isinstance(source, DialogueTableSource) and source.columns.choices:
         yield "an answer that is a number is taken to count the choices from 0; check that in the examples"
 

@@ -23,7 +23,7 @@ from nextscale.jobs.ingest.sources.survey.contents import (
     contents_of,
 )
 from nextscale.jobs.ingest.sources.survey.file_types import MEDIA, FileType, file_type, format_count
-from nextscale.jobs.ingest.sources.survey.pair_folders import find_pair_folders
+from nextscale.jobs.ingest.sources.survey.pair_folders import find_pairs
 
 _OPENED = 8
 """The number of evenly spaced files of each type that are opened to recognise their content.
@@ -124,16 +124,10 @@ def _with_layouts(root: str, find: Find, listed: Sequence[Contents]) -> Find:
     if find.type not in MEDIA:
         return find
     others = tuple(one for one in listed if (one.family == "video") == (find.type is FileType.VIDEO))
-    paths = (file.uri.removeprefix(f"{root}/") for file in find.files)
-    if find.type is FileType.IMAGE and (pair := find_pair_folders(paths)):
+    paths = [file.uri.removeprefix(f"{root}/") for file in find.files]
+    if find.type is FileType.IMAGE and (pair := find_pairs(paths)):
         folders = (("inputs", pair.inputs if pair.inputs[1:] else pair.inputs[0]), ("outputs", pair.outputs))
-        edits = Contents(
-            f"edits in {'/, '.join(pair.inputs)}/ and {pair.outputs}/",
-            "edit",
-            "pairs",
-            folders,
-            is_certain=False,
-        )
+        edits = Contents(pair.describe(), "edit", "pairs", folders, is_certain=False)
         if pair.is_clear:
             return replace(find, contents=replace(edits, others=(find.contents, *others)))
         others += (edits,)

@@ -26,6 +26,7 @@ from nextscale.jobs.ingest.sources.survey.advice import (
     warning,
 )
 from nextscale.jobs.ingest.sources.survey.inventory import InventoryEntry, Summary, summarise
+from nextscale.jobs.ingest.sources.survey.leftovers import list_leftover_warnings
 from nextscale.jobs.ingest.sources.survey.recognise import describe_reached_limits
 from nextscale.jobs.ingest.sources.survey.setting import Setting
 from nextscale.jobs.ingest.sources.survey.tree import Tree, list_tree
@@ -84,6 +85,8 @@ def scan(setting: Setting, tree: Tree, others: Sequence[Setting] = ()) -> Scan:
         raise
     if setting.has_earlier_limits:
         _warn_about_earlier_listing(setting, tree, listing)
+    for sentence in list_leftover_warnings(setting, tree.files, listing):
+        listing.add_warning(sentence)
     uses = Uses(setting, tree, listing)
     _require_content(uses.read, source.uri)
     require_records(setting, tree, listing)
