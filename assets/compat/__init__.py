@@ -14,7 +14,8 @@ The rest of nextscale calls the following modules. Read `legacy_home` first.
 - `legacy_causes` and `legacy_repeats` provide the explanations that `assets/home/history/` gives for legacy
   outputs.
 - `record_names` translates the names of records for lineage.
-- `correction_contents` lets the corrections of release 0.5.0 follow their records. The build step calls it.
+- `correction_contents` lets the corrections of earlier releases follow their records, in the build step.
+- `returned_records` finds forgotten records that earlier releases let back in. `status` calls it.
 - `old_checks` lets the build step report renamed checks under their old names too.
 - `lost_packs.py` and `text_tokenizers.py` recognise trainings that a bug in release 0.1.1 affected. `run`,
   `status` and the check of models call them.

@@ -1,7 +1,7 @@
-"""Add content keys to the corrections of release 0.5.0, which identified records only by their sample ids.
+"""Add content keys to the corrections of release 0.5.0, and outlines to those of releases up to 0.6.0.
 
-The keys come from the stored measures, which still list a record after its caption has been edited. They do
-not enter the hash of the corrections, so no output becomes stale.
+Both come from the stored outputs, which still list a record after its texts have been edited. They do not
+enter the hash of the corrections, so no output becomes stale.
 """
 
 from __future__ import annotations
@@ -10,12 +10,14 @@ from contextlib import suppress
 
 from nextscale.assets.home.corrections import change_log, read_corrections
 from nextscale.infra.errors import UserError
-from nextscale.infra.families import SOURCE_SPECS
+from nextscale.infra.families import SOURCE_SPECS, SPECS
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import parse_id
+from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.jobs.curate.content_keys import list_stored_outputs
 from nextscale.jobs.curate.corrections.follow import MEASURED_BY, Listing, read_contents
 from nextscale.jobs.curate.corrections.log import Action, Contents, Log
+from nextscale.jobs.curate.corrections.outlines import read_outlines
 
 
 def add_missing_contents(home: str, key: str, drop: str | None) -> None:
@@ -45,6 +47,39 @@ def add_missing_contents(home: str, key: str, drop: str | None) -> None:
 
     if any(found[one.number] != one.contents for one in actions):
         change_log(home, complete)
+
+
+def add_missing_outlines(home: str, key: str) -> None:
+    """Store the outlines that the corrected texts of release 0.6.0 lack, if the asset `key` corrects them."""
+    family, _, name = key.partition("/")
+    if not name.startswith("corrected") or SPECS[family].texts.is_single:
+        return
+    actions = []
+    with suppress(UserError):  # The correcting stage reports a damaged file.
+        actions = [one for one in read_corrections(home).actions if one.family == family]
+    ids = {
+        parse_id(id_) for one in actions for id_, own in one.records.items() if own.texts and not own.outline
+    }
+    outputs = list_stored_outputs(storage.join(home, "curated", family)) if ids else []
+    written = (
+        one for one in outputs if not one.startswith(storage.join(home, "curated", family, "corrected"))
+    )
+    if not (outlines := read_outlines((one for one in written if read_manifest(one).paths(".tar")), ids)):
+        return
+
+    def complete(action: Action) -> Action:
+        records = {
+            id_: one.model_copy(update={"outline": one.outline or outlines.get(parse_id(id_), ())})
+            for id_, one in action.records.items()
+        }
+        return action.model_copy(update={"records": records}) if action.kind == "text" else action
+
+    change_log(
+        home,
+        lambda log: Log(
+            last_number=log.last_number, actions=tuple(map(complete, log.actions)), withdrawn=log.withdrawn
+        ),
+    )
 
 
 def _list_lacking(action: Action, contents: Contents) -> set[int]:

@@ -30,6 +30,7 @@ from nextscale.assets.ingest.fetch import records_asset
 from nextscale.assets.ingest.reader_corrections import (
     LIST_CORRECTION,
     PREVIEW_CORRECTION,
+    TAKEDOWN_CORRECTION,
     add_correction,
     reader_version_fields,
 )
@@ -69,6 +70,7 @@ _ALIGNMENT_CORRECTION = (
     "results that are only shifted, cropped or recompressed, or are another image, are rejected"
 )
 _TASK_CORRECTION = "instructions that ask for other tones, blur or a shift of the whole image get a task"
+_GUESS_CORRECTION = "a task that keywords have guessed no longer rejects an edit of the whole image"
 
 DROPPED = "data/dropped.parquet"
 
@@ -143,7 +145,9 @@ def _source_assets(curation: EditCuration, source: Source, vlm: VlmSettings, lis
             read, source, "6", "rows may use either `control` or `control_0` and `control_1`"
         )
     read = add_correction(read, source, "6", _ALIGNMENT_CORRECTION)
+    read = add_correction(read, source, "7", f"{LIST_CORRECTION}, and {PREVIEW_CORRECTION}")
     asked = vlm_asset_fields("3", vlm if "vlm" in (curation.judge, curation.tasks) else None)
+    asked |= add_correction(asked, source, "5", _TASK_CORRECTION)
     return [
         stage(
             "edit/scored",
@@ -151,7 +155,7 @@ def _source_assets(curation: EditCuration, source: Source, vlm: VlmSettings, lis
             (listed,),
             EditScoreSettings(source=source, limits=curation.limits),
             "Every pair, decoded and scored: how much changed, where, and how well the rest is preserved.",
-            **add_correction(read, source, "7", f"{LIST_CORRECTION}, and {PREVIEW_CORRECTION}"),
+            **add_correction(read, source, "8", TAKEDOWN_CORRECTION),
         ),
         *scores,
         stage(
@@ -176,7 +180,7 @@ def _source_assets(curation: EditCuration, source: Source, vlm: VlmSettings, lis
             "Whether each edit follows its instruction, and which task it belongs to.",
             (UNIQUE_IDS, ANSWERED, JUDGED),
             thresholds={"judge": SPEED_ONLY, "tasks": SPEED_ONLY},
-            **(asked | add_correction(asked, source, "5", _TASK_CORRECTION)),
+            **(asked | add_correction(asked, source, "6", _GUESS_CORRECTION)),
         ),
         JobAsset(
             key="edit/subsets",

@@ -24,6 +24,7 @@ from nextscale.assets.curate.vlm_stages import vlm_asset_fields
 from nextscale.assets.ingest.fetch import records_asset
 from nextscale.assets.ingest.reader_corrections import (
     PREVIEW_CORRECTION,
+    TAKEDOWN_CORRECTION,
     add_correction,
     reader_version_fields,
 )
@@ -97,6 +98,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
     read = reader_version_fields(source, "4", "5")
     read = add_correction(read, source, "6", _LLAVA_CORRECTION, LlavaOneVisionSource)
     read = add_correction(read, source, "7", _TABLE_CORRECTION, TableSource)
+    read = add_correction(read, source, "8", PREVIEW_CORRECTION)
     return [
         *stages,
         stage(
@@ -105,7 +107,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             (records_asset(recipe, "understanding"),),
             CheckDialoguesSettings(source=source, max_bytes=limits.max_bytes, max_pixels=limits.max_pixels),
             "Every dialogue of the source, decoded and scored.",
-            **add_correction(read, source, "8", PREVIEW_CORRECTION),
+            **add_correction(read, source, "9", TAKEDOWN_CORRECTION),
         ),
         *scores,
         stage(

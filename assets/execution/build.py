@@ -19,7 +19,7 @@ from typing import Any
 import dagster as dg
 
 from nextscale.assets.checks import Check, Verdict
-from nextscale.assets.compat.correction_contents import add_missing_contents
+from nextscale.assets.compat.correction_contents import add_missing_contents, add_missing_outlines
 from nextscale.assets.compat.legacy_outputs import is_exempt_from_checks, is_stand_in, retire_legacy_outputs
 from nextscale.assets.compat.old_checks import old_check_results, old_check_specs
 from nextscale.assets.execution.at_launch import (
@@ -414,6 +414,7 @@ def _prepare_job(
     spec = archive_plugins(project.home, spec)
     models = revisions(project.home, settings)
     add_missing_contents(project.home, asset.key, place.partition)
+    add_missing_outlines(project.home, asset.key)
     record(project, place, models)
     if asset.partitioning.startswith("drop") and len(project.find_listings(asset.family)) > 1:
         weights = [some for key, some in place.upstream.items() if key.startswith("tokenizer/")]

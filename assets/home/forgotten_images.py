@@ -15,6 +15,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from nextscale.assets.home.forgotten import read_forgotten
+from nextscale.assets.home.forgotten_files import find_own_files
 from nextscale.infra.families import SOURCE_SPECS, TEXT_ONLY, families_with_records
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import parse_id
@@ -39,18 +40,31 @@ def update_signatures(home: str) -> str | None:
     Returns:
         The table's URI, or None if nothing is forgotten.
     """
-    uri, ids = storage.join(home, SIGNATURES), set(map(parse_id, read_forgotten(home)))
-    stored = read_signatures(uri)
-    rows = {row["sample_id"]: row for row in stored.to_pylist()}
-    has_clips, has_keys = (name in stored.column_names for name in ("clip", "content_keys"))
-    if ids != rows.keys() or not (has_clips and has_keys):
-        keyed = _find_content_keys(home, ids - rows.keys() if has_keys else ids)
-        clips = _find_clips(home, ids - rows.keys() if has_clips else ids)
-        rows |= {row["sample_id"]: row for row in signatures_of(home, ids - rows.keys()).to_pylist()} | clips
-        rows |= {id_: rows.get(id_, {}) | row for id_, row in keyed.items()}
-        table = pa.Table.from_pylist([rows.get(one, {"sample_id": one}) for one in sorted(ids)], SCHEMA)
+    uri, table = storage.join(home, SIGNATURES), build_signatures(home)
+    if not table.equals(read_signatures(uri)):
         storage.publish_bytes(uri, table_bytes(table))
-    return uri if ids else None
+    return uri if len(table) else None
+
+
+def build_signatures(home: str) -> pa.Table:
+    """Return the table of signatures for the home's list of forgotten documents, without storing it."""
+    stored, ids = read_signatures(storage.join(home, SIGNATURES)), set(map(parse_id, read_forgotten(home)))
+    rows = {row["sample_id"]: row for row in stored.to_pylist()}
+    new = ids - rows.keys()
+    # The table of an earlier release lacks some columns.
+    lacking = {
+        name: new if name in stored.column_names else ids for name in ("clip", "content_keys", "files")
+    }
+    if ids == rows.keys() and not any(lacking.values()):
+        return stored
+    rows |= {row["sample_id"]: row for row in signatures_of(home, new).to_pylist()}
+    rows |= _find_clips(home, lacking["clip"])
+    for found in (
+        _find_content_keys(home, lacking["content_keys"]),
+        find_own_files(home, lacking["files"], ids),
+    ):
+        rows |= {id_: rows.get(id_, {}) | row for id_, row in found.items()}
+    return pa.Table.from_pylist([rows.get(one, {}) | {"sample_id": one} for one in sorted(ids)], SCHEMA)
 
 
 def signatures_of(home: str, ids: set[int]) -> pa.Table:

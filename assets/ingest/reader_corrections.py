@@ -24,6 +24,7 @@ BARS_CORRECTION = "bars are removed at any aspect ratio, and a detector's file o
 LIST_CORRECTION = "captions and splits are read from any number of lists"
 MARK_CORRECTION = "the markers of other tools are removed from captions"
 PREVIEW_CORRECTION = "the preview in a RAW file is not taken for the photo"
+TAKEDOWN_CORRECTION = "a takedown follows each image of a record, and the copies of these images"
 _TAR_CORRECTION = "a tar that is cut short or has a damaged header is reported on every release of Python"
 
 

@@ -25,6 +25,7 @@ from nextscale.assets.lineage.embedded_images import find_embedded_images, iter_
 from nextscale.assets.lineage.home import CATALOGUE, Home, catalogue_rows, files, is_first
 from nextscale.assets.lineage.identify import FORMS, ID, as_pack, find_samples, require_found, video_names
 from nextscale.assets.lineage.match import Among, Condition, Row, matching
+from nextscale.assets.lineage.record_files import find_file_records
 from nextscale.assets.lineage.trace import RecordTrace, trace_records
 from nextscale.assets.pack.packing import HELD_OUT, PACKS
 from nextscale.infra.errors import UserError
@@ -70,11 +71,14 @@ def plan_forgetting(home: Home, project: Project, texts: Sequence[str]) -> Recor
     found, known = find_samples(home, texts), read_forgotten(project.home).values()
     listed = {text for text in texts if any(_refers_to(text, one) for one in known)}
     require_found(home, {text: ids for text, ids in found.items() if text not in listed})
-    ids = set[int]().union(*found.values())
+    # A file that names one record may also be part of others, as an edit's result is the next edit's input.
+    own_files = [find_file_records(home, text) for text in texts if found[text]]
+    ids = set[int]().union(*found.values(), *(one.names for one in own_files))
     named = descend(home, ascend(home, ids))
     # A text that has matched a record does not also stand for an unrelated image with a similar name.
     inside = find_embedded_images(home, texts).items()
     requested = {one.image_id for text, some in inside for one in some if one.record_id in found[text]}
+    requested |= {one.image_id for one in own_files if one.image_id is not None and one.names}
     images = _add_duplicates(home, project.home, requested | _select_requested_images(home, named, ids))
     embedded = [one for one in iter_embedded_images(home) if one.image_id in images] if images else []
     records = ascend(home, ids | images | {one.record_id for one in embedded})

@@ -11,6 +11,7 @@ from nextscale.assets.home.locate import Place
 from nextscale.assets.lineage.embedded_images import find_embedded_images
 from nextscale.assets.lineage.home import Home, catalogue_rows, is_first
 from nextscale.assets.lineage.match import Called, Condition, Ending, Row, Within
+from nextscale.assets.lineage.record_files import find_file_records
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import format_id
@@ -54,7 +55,7 @@ def find_samples(home: Home, texts: Iterable[str]) -> dict[str, set[int]]:
     """Return the sample ids that match each text. A text without a match gets an empty set.
 
     A text is tried as a sample id or its prefix, and then as a record's location or name. Last, it is tried
-    as an image inside records, and matches all records that show the image.
+    as an image inside records or as another file of records, and matches all records that have the file.
 
     Raises:
         UserError: a text is ambiguous.
@@ -77,7 +78,7 @@ def _find(home: Home, texts: Iterable[str]) -> dict[str, set[int]]:
             found |= _samples(home, left, look(home, left))
     for text, images in find_embedded_images(home, [text for text in wanted if not found[text]]).items():
         _refuse_ambiguous(text, sorted({one.location for one in images}), "images have this name")
-        found[text] = {one.record_id for one in images}
+        found[text] = {one.record_id for one in images} or set(find_file_records(home, text).names)
     return {text: found[text] for text in wanted}
 
 

@@ -59,6 +59,23 @@ class Among:
         return pc.is_in(pa.array(range(len(values)), pa.int64()), rows.cast(pa.int64()))
 
 
+class Showing:
+    """A condition on a list of images, which matches if one of them has a given checksum."""
+
+    def __init__(self, checksum: str) -> None:
+        self._checksum = checksum
+
+    def may_hold(self, _low: Any, _high: Any) -> bool:
+        """Return True, because a column of lists has no minimum and maximum."""
+        return True
+
+    def passes(self, values: pa.Array) -> pa.Array:
+        """Return a boolean mask of the lists that have the image."""
+        found = pc.equal(pc.list_flatten(values).field("sha256"), self._checksum)
+        rows = pc.list_parent_indices(values).filter(found)
+        return pc.is_in(pa.array(range(len(values)), pa.int64()), rows.cast(pa.int64()))
+
+
 class Within:
     """A condition that matches the integers in any of the given ranges, including both ends."""
 

@@ -44,7 +44,7 @@ def run_demo(home: str, asset: str, *settings: str) -> dict[str, Any]:
     """Build one asset of the demo with some settings, and return the run's JSON output."""
     options = [word for one in settings for word in ("--set", one)]
     output = nextscale("run", "--recipe", "demo", "--home", home, "--select", asset, "--json", *options)
-    return json.loads(output)
+    return dict(json.loads(output))
 
 
 def read_rollouts(made: dict[str, Any]) -> dict[str, int]:

@@ -18,7 +18,7 @@ from bench.harness import RESULTS, describe_run, write_result
 from bench.scorecard.scoring import Setup
 from bench.scorecard.table import format_table
 
-PARTS = ("videos", "subjects", "edits", "copies", "pages")
+PARTS = ("videos", "subjects", "edits", "real_edits", "copies", "pages")
 
 
 def main() -> None:

@@ -42,6 +42,8 @@ LINES = (
         "a target that is only shifted, cropped or another photo is rejected",
         0.9,
     ),
+    Line("a published pair of edits is kept", "a published pair is kept", 0.95),
+    Line("a bad edit among published pairs is rejected", "a bad edit among published pairs is rejected"),
     Line(
         "a mirrored, cropped or framed copy is found",
         "a mirrored, cropped or framed copy is found",

@@ -3,7 +3,9 @@
 A home keeps a table with a row for each forgotten sample id. For an image, the row also has the file's
 checksum and the visual signature that deduplication compares (see `pictures.looks`). For a video clip, the
 row has the clip's name and its video's checksum, because a clip's id changes whenever its start or end moves.
-For an edit, a dialogue or a clip, the row has its content keys, which survive an edit of its texts.
+For an edit, a dialogue or a clip, the row has its content keys, which survive an edit of its texts. For an
+edit, a dialogue or a page, it also has the signature of each file that no other record shows. For a page or a
+text that is a file, it has the file's name.
 
 Shapes: N forgotten images.
 """
@@ -13,7 +15,7 @@ from __future__ import annotations
 import hashlib
 import re
 from collections import defaultdict
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 import numpy as np
@@ -34,37 +36,37 @@ from nextscale.jobs.ingest.sources.places import CLIP_TIMES
 REASON = "forgotten"
 
 _FORMAT_KEY, _FORMAT = b"nextscale.format", 1
-SCHEMA = pa.schema(
+_SIGNATURE = pa.struct(
     [
-        ("sample_id", pa.uint64()),
         ("sha256", pa.string()),
         ("perceptual_hash", pa.uint64()),
         ("colours", pa.binary()),
         ("luminance", pa.binary()),
+    ]
+)
+SCHEMA = pa.schema(
+    [
+        ("sample_id", pa.uint64()),
+        *_SIGNATURE,
         ("clip", pa.string()),
         ("video_sha256", pa.string()),  # null if the clip had been purged before this row was written
         ("content_keys", pa.list_(pa.string())),
         ("siblings", pa.list_(pa.uint64())),  # the records that had the same images, and may stay
+        ("files", pa.list_(_SIGNATURE)),
+        ("names", pa.list_(pa.string())),
     ],
     {_FORMAT_KEY: str(_FORMAT)},
 )
 
-EMBEDDED_IMAGES = pa.field(
-    "embedded_images",
-    pa.list_(
-        pa.struct(
-            [
-                ("source", pa.string()),
-                *map(SCHEMA.field, ("sha256", "perceptual_hash", "colours", "luminance")),
-            ]
-        )
-    ),
-)
+EMBEDDED_IMAGES = pa.field("embedded_images", pa.list_(pa.struct([("source", pa.string()), *_SIGNATURE])))
 """The column in which a measuring stage lists the images inside a record, such as those of a page.
 
 Each image has its name in the source or its URL, and its signature from `pictures.measures`. It can then be
 traced and forgotten by that name, which forgets every record that shows it or a copy of it.
 """
+
+MATCHED_COLUMNS = ["sample_id", "source", "reason", "pictures", EMBEDDED_IMAGES.name, *SCHEMA.names[1:5]]
+"""The columns of a record's measures by which its files are recognised."""
 
 _MAX_DISTANCE, _MAX_COLOUR_DIFFERENCE = 12, 12.0
 """The largest Hamming distance of hashes, and the largest colour difference, at which an image is a copy.
@@ -90,14 +92,15 @@ class ForgottenImages:
     """A matcher that recognises forgotten records by sample id, file checksum or visual similarity."""
 
     def __init__(self, signatures: pa.Table) -> None:
-        self._ids = set(signatures["sample_id"].to_pylist())
-        self._checksums = set(signatures["sha256"].drop_null().to_pylist())
-        self._looks = Looks.of(signatures.filter(signatures["luminance"].is_valid()))
+        rows = signatures.to_pylist()
+        images = [*rows, *(file for row in rows for file in row.get("files") or ())]
+        self.ids = {row["sample_id"] for row in rows}
+        self._checksums = {one["sha256"] for one in images if one["sha256"]}
+        self._looks = Looks.of(pa.Table.from_pylist([one for one in images if one["luminance"]], SCHEMA))
+        self._names = {name for row in rows for name in row.get("names") or ()}
         self._siblings = dict[str, set[int]]()
         self._spans = defaultdict[str, list[tuple[float, float]]](list)
-        for row in signatures.select(
-            [name for name in SCHEMA.names[-4:] if name in signatures.column_names]
-        ).to_pylist():
+        for row in rows:
             for key in row.get("content_keys") or ():
                 self._siblings.setdefault(key, set()).update(row["siblings"])
             if clip := _CLIP.fullmatch(row.get("clip") or ""):
@@ -110,13 +113,12 @@ class ForgottenImages:
 
         If `record` has several images, all their checksums are compared, as are the `EMBEDDED_IMAGES`.
         """
-        if any(map(self.has, list_embedded(row))):
+        if row.get("source") in self._names or any(map(self.has, list_embedded(row))):
             return True
         files = () if record is None or isinstance(record, Record) else list_images(record)
         checksums = [hashlib.sha256(one).hexdigest() for one in files]
-        if isinstance(checksum := row.get("sha256"), str):  # The row of an edit has a list here.
-            checksums.append(checksum)
-        if row["sample_id"] in self._ids or self._checksums.intersection(checksums):
+        checksums += [one["sha256"] for one in list_files(row)]
+        if row["sample_id"] in self.ids or self._checksums.intersection(checksums):
             return True
         keys = self._siblings.keys() & compute_keys(row) if self._siblings else ()
         if any(row["sample_id"] not in self._siblings[key] for key in keys):
@@ -127,11 +129,16 @@ class ForgottenImages:
 
     def has_copy(self, row: Mapping[str, Any]) -> bool:
         """Return whether the measures of an image or a video frame match a forgotten image's signature."""
+        return bool(self.list_copies(row))
+
+    def list_copies(self, row: Mapping[str, Any]) -> list[int]:
+        """Return the positions of the signatures that an image's measures match, among all signatures."""
         distances_N = np.bitwise_count(self._looks.hashes_N ^ np.uint64(row["perceptual_hash"]))
         if not len(near := np.flatnonzero(distances_N <= _MAX_DISTANCE)):
-            return False
+            return []
         own = Looks.of(pa.Table.from_pylist([{name: row[name] for name in COLUMNS}], SCHEMA))
-        return self._looks.first_like(own, 0, near, _MAX_COLOUR_DIFFERENCE) is not None
+        like = (self._looks.first_like(own, 0, one, _MAX_COLOUR_DIFFERENCE) for one in near[:, None])
+        return [int(at) for at, found in zip(near, like, strict=True) if found is not None]
 
     def _overlaps_clip(self, row: Mapping[str, Any]) -> bool:
         """Return whether a row is a video clip that shares some time with a forgotten clip of its video."""
@@ -142,6 +149,20 @@ class ForgottenImages:
             span for key in (row.get("sha256"), clip["video"]) for span in self._spans.get(key or "", ())
         )
         return any(start < float(clip["end"]) and float(clip["start"]) < end for start, end in spans)
+
+
+def list_files(row: Mapping[str, Any]) -> list[dict[str, Any]]:
+    """Return the checksum of each file of a measured record, with the image's signature if that is stored."""
+    if embedded := list_embedded(row):
+        return embedded
+    if isinstance(checksums := row.get("sha256"), str):
+        return [{name: row.get(name) for name in ("sha256", *COLUMNS)}]
+    return [{"sha256": one} for one in checksums or [one["sha256"] for one in row.get("pictures") or ()]]
+
+
+def name_embedded(record: str, images: Iterable[Mapping[str, Any]]) -> list[dict[str, Any]]:
+    """Return the `EMBEDDED_IMAGES` of a record whose images have no names, such as `a.jpg#image=2`."""
+    return [{**image, "source": f"{record}#image={number}"} for number, image in enumerate(images, 1)]
 
 
 def list_embedded(row: Mapping[str, Any]) -> list[dict[str, Any]]:

@@ -18,6 +18,7 @@ from itertools import islice
 from typing import Any, Generic, TypeVar, cast
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
@@ -141,6 +142,8 @@ def measure(
     scores = read_parts(spec.output, files, _drop_fields(measures.full_schema, measures.hidden))
     catalogue = in_order(_set_status(scores))
     _check_errors(output, receipts, catalogue, noun, report)
+    if images:
+        _report_recognised(catalogue, images, report)
     published = [
         output.publish_table(CATALOGUE, catalogue),
         publish_shards(output, without_versions(shards)),
@@ -380,6 +383,16 @@ def _measure_unless_forgotten(
     return measures.row(measures.record(record.source, reason=REASON), shard) | {
         "sample_id": row["sample_id"]
     }
+
+
+def _report_recognised(catalogue: pa.Table, images: ForgottenImages, report: Reporter) -> None:
+    """Name the records that are left out as forgotten, although they differ from every forgotten record."""
+    rows = catalogue.filter(pc.equal(catalogue["reason"], REASON)).select(["sample_id", "source"]).to_pylist()
+    if names := [row["source"] for row in rows if row["sample_id"] not in images.ids]:
+        report.log(
+            f"records that stay out, because they have a file of a forgotten record: {len(names):,}, "
+            f"such as {', '.join(names[:3])}"
+        )
 
 
 def _make_crashed_rows(measures: Measures[Any], shard: Shard, sources: Iterator[str], doing: str) -> pa.Table:

@@ -45,7 +45,8 @@ def correct(
 
     The table's column `record` has a record's name or sample id. `action` is `reject`, `keep`, or `reset`,
     which removes the record's corrections. `text` is its new text. If a document has several texts, `segment`
-    says which one, counted from 0. If any row is invalid, nothing is added. Your data is never changed.
+    says which one, counted from 0. `task` is the new task of an edit. If any row is invalid, nothing is
+    added. Your data is never changed.
 
     Corrections stay pending until they are applied, here or in the web UI.
 

@@ -44,6 +44,7 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
     With `variants` or `seeds`, the table covers the first run, followed by the number of finished assets of
     every run. The command changes nothing.
     """
+    from nextscale.assets.compat.returned_records import describe_returned_records
     from nextscale.assets.home.running_jobs import find_running_jobs
     from nextscale.jobs.ingest.sources.discover import inventories
     from nextscale.pipelines.api.announcements import describe_training_caveats, explain_stale_outputs
@@ -66,12 +67,16 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
     ]
     metrics = read_metrics(workspace.recipe, (output for output, _ in rows))
     runs, warnings = _runs(workspace), read_correction_warnings(workspace)
+    takedowns = (
+        describe_returned_records(workspace.home, workspace.places()) if project.recipe.forgotten else []
+    )
     if as_json:
         assets = [_as_json(output) | published for output, published in rows]
         files = [{"family": family, "inventory": uri} | one.model_dump() for family, uri, one in sources]
         about = {"home": workspace.home, "recipe": workspace.recipe.name, "changes": changes}
         contents: dict[str, Any] = {"assets": assets, "sources": files, "metrics": metrics, "runs": runs}
         contents |= {"correction_warnings": warnings} if warnings else {}
+        contents |= {"takedown_warnings": takedowns} if takedowns else {}
         print(json.dumps(about | contents | {"running": [_job_as_json(job) for job in jobs]}))
         return
     first = f", run 1 of {len(runs)} ({_title(runs[0])})" if runs else ""
@@ -81,7 +86,7 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
         print(*summary.lines(f"raw/{family} {summary.part}".strip()), sep="\n")
     for line in (*changes, *explain_stale_outputs(outputs), *describe_training_caveats(project, outputs)):
         print(line)
-    for line in warnings:
+    for line in (*takedowns, *warnings):
         print(f"warning: {line}")
     print_metrics(metrics)
     _print_runs(runs, workspace.home)

@@ -7,18 +7,21 @@ import re
 import sys
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from typing import Any
+from typing import Any, NamedTuple
 
-from nextscale.assets.lineage.home import files
+from nextscale.assets.lineage.home import files, finished
 from nextscale.assets.lineage.match import Among, Condition, matching
+from nextscale.assets.lineage.record_files import find_file_records
 from nextscale.infra.errors import UserError
-from nextscale.infra.families import FAMILIES, SOURCE_SPECS
+from nextscale.infra.families import FAMILIES, SOURCE_SPECS, SPECS, families_with_records
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.document import format_id, parse_id
 from nextscale.infra.system.terminal_text import printable
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.corrections.log import Kind, Target
+from nextscale.jobs.curate.edit.settings import TASKS, TargetTask
+from nextscale.jobs.ingest.sources.places import video_of
 from nextscale.jobs.ingest.sources.settings import Listed, Mix
 from nextscale.pipelines.workspace.correction_warnings import list_unmatched
 from nextscale.pipelines.workspace.corrections import ONE_TEXT, Row, explain_refusal, make_target, may_be_copy
@@ -28,11 +31,20 @@ from nextscale.pipelines.workspace.matched_corrections import MatchedCorrections
 _ID = re.compile("[0-9a-f]{16}")
 _EXPORTED_NAME = re.compile(r"(?:.*/)?([0-9a-f]{16})\.\w+")
 _COLUMNS = ("record", "action", "text", "segment")
+_TASKS: tuple[TargetTask, ...] = (*TASKS, "other")
 _ACTIONS: tuple[Kind, ...] = ("reset", "reject", "keep")
 """The values of a table's column `action`, in the order in which they take effect."""
 
-_Entry = tuple[str, Kind | None, dict[int, str]]
 _Found = dict[str, dict[str, tuple[str, Row]]]
+
+
+class _Entry(NamedTuple):
+    """The contents of a table's row."""
+
+    record: str
+    action: Kind | None
+    texts: dict[int, str]
+    task: TargetTask | None
 
 
 def read_correction_table(path: str) -> list[Row]:
@@ -64,17 +76,21 @@ def import_corrections(workspace: Workspace, family: str, rows: Iterable[Row]) -
     if family not in FAMILIES:
         raise UserError(f"there is no family {family!r}", "--family", f"Use {', '.join(FAMILIES)}")
     rows = list(rows)
-    entries = [_parse_row(number, row) for number, row in enumerate(rows, 1)]
+    has_tasks = family in families_with_records("edit")
+    entries = [_parse_row(number, row, has_tasks) for number, row in enumerate(rows, 1)]
     if not entries:
         raise UserError("the table has no rows", fix=f"Add rows with the columns {', '.join(_COLUMNS)}")
-    if family in ONE_TEXT and (beyond := [record for record, _, texts in entries if any(texts)]):
+    if family in ONE_TEXT and (beyond := [one.record for one in entries if any(one.texts)]):
         raise UserError(f"a {family} document has only one text", beyond[0], "Leave its `segment` empty")
     found = _find_records(workspace, family, [one[0] for one in entries])
+    found |= _find_by_other_files(
+        workspace, family, [one.record for one in entries if one.record not in found]
+    )
     matched = MatchedCorrections.of(workspace)
-    resets = {record for record, action, _ in entries if action == "reset"}
+    resets = {one.record for one in entries if one.action == "reset"}
     lost = _find_lost(matched, family, resets, found)
     known = {*found, *lost, *(one.name for one in lost.values())}
-    if unknown := [one for one, action, _ in entries if one not in (known if action == "reset" else found)]:
+    if unknown := [one for one, action, *_ in entries if one not in (known if action == "reset" else found)]:
         others = f", nor {len(unknown) - 1:,} more of the table" * (len(unknown) > 1)
         fix = "Use its name or its id, as `nextscale trace` prints them, or give another --family"
         raise UserError(f"the curated {family} data has no such record{others}", unknown[0][:200], fix)
@@ -82,7 +98,7 @@ def import_corrections(workspace: Workspace, family: str, rows: Iterable[Row]) -
     actions["reset"] |= lost
     ordered = [(kind, actions[kind]) for kind in (*_ACTIONS, "text") if actions[kind]]
     matched.add(family, ordered)
-    if unused := list(dict.fromkeys(name for row in rows for name in _list_unused_columns(row))):
+    if unused := list(dict.fromkeys(name for row in rows for name in _list_unused_columns(row, has_tasks))):
         names = printable(", ".join(repr(name[:80]) for name in unused))
         print(
             f"warning: columns that are not used: {names}. Corrections use {', '.join(_COLUMNS)}",
@@ -100,17 +116,18 @@ def _find_lost(
     return {format_id(id_): Target(name=name) for id_, name in unmatched if names & {name, format_id(id_)}}
 
 
-def _list_unused_columns(row: Row) -> list[str]:
+def _list_unused_columns(row: Row, has_tasks: bool) -> list[str]:
     """Return the names of a row's columns that `_parse_row` does not read."""
     spellings = {str(name).strip().lower(): name for name in row}
-    used = {spellings.get(name) for name in (*_COLUMNS, "text" if "text" in spellings else "caption")}
+    names = (*_COLUMNS, "text" if "text" in spellings else "caption", "task" if has_tasks else "text")
+    used = {spellings.get(name) for name in names}
     return [str(name) for name in row if name not in used]
 
 
 def _group_by_kind(recipe: Recipe, entries: Iterable[_Entry], found: _Found) -> dict[Kind, dict[str, Target]]:
     """Return the records of each kind of action. Raise a `UserError` if a record cannot be kept."""
     actions = defaultdict[Kind, dict[str, Target]](dict)
-    for record, action, texts in entries:
+    for record, action, texts, task in entries:
         for id_, (key, row) in found.get(record, {}).items():
             if action == "keep" and (why := explain_refusal(recipe, key, row)):
                 raise UserError(f"cannot be kept, because {why}", record, "Remove its row")
@@ -119,19 +136,30 @@ def _group_by_kind(recipe: Recipe, entries: Iterable[_Entry], found: _Found) -> 
                 for overruled in ("reject", "keep", "text") if action == "reset" else ("reject", "keep"):
                     actions[overruled].pop(id_, None)
                 actions[action][id_] = make_target(row["source"], {})
-            if texts:
-                before = actions["text"].get(id_, Target()).texts
-                actions["text"][id_] = make_target(row["source"], before | texts)
+            if texts and _is_cut(key, row):
+                fix = f"Name a piece, such as {row['source']}#piece=1; `nextscale trace` lists them"
+                raise UserError("is cut into pieces, which have the texts", record, fix)
+            if texts or task:
+                before = actions["text"].get(id_, Target())
+                actions["text"][id_] = make_target(row["source"], before.texts | texts, task or before.task)
     return actions
 
 
-def _parse_row(number: int, row: Row) -> _Entry:
-    """Return the record, the action and the new texts of a table's row."""
+def _is_cut(key: str, row: Row) -> bool:
+    """Return whether a row of the asset `key` is a whole record of a family whose documents are pieces."""
+    return bool(SPECS[key.partition("/")[0]].piece_stage) and not row.get("parents")
+
+
+def _parse_row(number: int, row: Row, has_tasks: bool) -> _Entry:
+    """Parse a table's row. The column `task` is read only for a family that `has_tasks`."""
     cells = {str(name).strip().lower(): _format_cell(value) for name, value in row.items()}
     record, action, segment = (cells.get(name, "") for name in ("record", "action", "segment"))
     text, action, segment = cells.get("text", cells.get("caption", "")), action.strip(), segment.strip()
     where, kind = f"row {number}", next((one for one in _ACTIONS if one == action.lower()), None)
-    if not record or not (action or text):
+    named = cells.get("task", "").strip().lower() if has_tasks else ""
+    if (task := next((one for one in _TASKS if one == named), None)) is None and named:
+        raise UserError(f"has the task {named[:40]!r}", where, f"Use {', '.join(_TASKS)}")
+    if not record or not (action or text or task):
         found = ", ".join(map(str, row))[:200]
         raise UserError(
             "needs `record`, and `action` or `text`", where, f"Correct it; columns found: {found}"
@@ -140,7 +168,7 @@ def _parse_row(number: int, row: Row) -> _Entry:
         raise UserError(f"has the action {action[:40]!r}", where, f"Use {', '.join(_ACTIONS)}")
     if segment and not re.fullmatch(r"\d{1,6}(\.0)?", segment):
         raise UserError(f"has the segment {segment[:40]!r}", where, "Count a document's texts from 0")
-    return record, kind, {int(float(segment or 0)): text} if text else {}
+    return _Entry(record, kind, {int(float(segment or 0)): text} if text else {}, task)
 
 
 def _format_cell(value: Any) -> str:
@@ -179,6 +207,27 @@ def _find_records(workspace: Workspace, family: str, records: Sequence[str]) -> 
             found[id_][id_] = key, row
     known = ((record, [one for one in own if one in found]) for record, own in spellings.items())
     return {record: found[own[0]] for record, own in known if own}
+
+
+def _find_by_other_files(workspace: Workspace, family: str, paths: Sequence[str]) -> _Found:
+    """Find the records that some files belong to, such as the input of an edit.
+
+    Raises:
+        UserError: a file belongs to several records.
+    """
+    places = [one for one in workspace.places() if one.asset.group == f"curation_{family}"] if paths else []
+    home, names = finished(places, workspace.recipe), dict[str, str]()
+    for path in paths:
+        own = sorted({video_of(name) for name in find_file_records(home, path).names.values()})
+        if len(own) > 1:
+            raise UserError(
+                f"belongs to {len(own):,} records", path, f"Name one of them: {', '.join(own[:3])}"
+            )
+        if not own:
+            break  # The table is refused, so its other files need not be searched.
+        names[path] = own[0]
+    found = _find_records(workspace, family, list(names.values())) if names else {}
+    return {path: found[name] for path, name in names.items() if name in found}
 
 
 def _iter_rows(

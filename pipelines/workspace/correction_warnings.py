@@ -88,7 +88,7 @@ def list_warnings(matched: MatchedCorrections, families: Collection[str] = FAMIL
     """Return a line for each kind of problem with the applied and pending corrections of some families."""
     lines = []
     for family in (one for one in FAMILIES if one in families and one in matched.log.wanted):
-        for find in (_find_unmatched, _find_unusable, _find_odd_texts):
+        for find in (_find_unmatched, _find_lost_texts, _find_unusable, _find_odd_texts):
             for what, names, advice in (problem for problem in find(matched, family) if problem[1]):
                 shown = ", ".join(name[:200] for name in sorted(names)[:_NAMES_SHOWN])
                 lines.append(printable(f"{what}: {len(names):,}, such as {shown}. {advice}"))
@@ -117,6 +117,15 @@ def _find_unmatched(matched: MatchedCorrections, family: str) -> Iterator[_Probl
         f"{family} corrections whose records are gone",
         [name for name in names if name not in reasons],
         "They apply again if the records return. The action `reset` clears them",
+    )
+
+
+def _find_lost_texts(matched: MatchedCorrections, family: str) -> Iterator[_Problem]:
+    lost = matched.place_texts(family, matched.log.wanted[family])[1]
+    yield (
+        f"{family} records that keep their own text, because the corrected text is no longer in them",
+        {row["source"] for row in matched.iter_rows(family, ["source"], lost)},
+        "Correct these records again, or clear their corrections with the action `reset`",
     )
 
 

@@ -16,6 +16,7 @@ from nextscale.infra.families import SOURCE_SPECS, SPECS
 from nextscale.infra.outputs.document import format_id
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.corrections.log import MAX_TEXT, Target
+from nextscale.jobs.curate.edit.settings import TargetTask
 from nextscale.pipelines.workspace.home import Workspace
 
 Row = Mapping[str, Any]
@@ -55,14 +56,15 @@ def may_be_copy(key: str, row: Row) -> bool:
     return row["status"] != "kept" and (is_copy or _is_unmeasured(key, row))
 
 
-def make_target(name: str, texts: Mapping[int, str]) -> Target:
+def make_target(name: str, texts: Mapping[int, str], task: TargetTask | None = None) -> Target:
     """Return the entry of a corrected record.
 
     Raises:
         UserError: a text is empty or too long.
     """
     try:
-        return Target(name=name, texts={number: text.replace("\r\n", "\n") for number, text in texts.items()})
+        unified = {number: text.replace("\r\n", "\n") for number, text in texts.items()}
+        return Target(name=name, texts=unified, task=task)
     except ValidationError as error:
         raise UserError(f"a text needs 1 to {MAX_TEXT:,} characters", name, "Or reject the record") from error
 

@@ -16,9 +16,17 @@ from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.document import format_id, parse_id
 from nextscale.jobs.curate.corrections.follow import Listing, follow_records, list_listings, read_contents
-from nextscale.jobs.curate.corrections.log import Corrections, Kind, Log, Target, is_current_edition
+from nextscale.jobs.curate.corrections.log import (
+    Correction,
+    Corrections,
+    Kind,
+    Log,
+    Target,
+    is_current_edition,
+)
+from nextscale.jobs.curate.corrections.outlines import place_all_texts, read_outlines
 from nextscale.jobs.curate.corrections.texts import clean_text, finish_texts
-from nextscale.pipelines.workspace.corrections import Row, make_target
+from nextscale.pipelines.workspace.corrections import ONE_TEXT, Row, make_target
 from nextscale.pipelines.workspace.home import Workspace
 
 
@@ -71,6 +79,9 @@ class MatchedCorrections:
         stored, contents = [], []
         for kind, records in actions:
             own = {parse_id(id_): self._clean(family, one) for id_, one in records.items()}
+            rewritten = {id_ for id_, one in own.items() if one.texts and family not in ONE_TEXT}
+            for id_, outline in read_outlines(self._list_document_folders(family), rewritten).items():
+                own[id_] = own[id_].model_copy(update={"outline": outline})
             stored.append((kind, {format_id(followed.get(id_, id_)): one for id_, one in own.items()}))
             contents.append(read_contents(listings, set(own), followed, is_text=kind == "text"))
         add_actions(self.project.home, family, stored, contents)
@@ -87,6 +98,17 @@ class MatchedCorrections:
             if is_read and asset.group == f"curation_{family}" and place.manifest:
                 yield from matching(storage.join(place.folder, CATALOGUE), conditions, columns)
 
+    def place_texts(
+        self, family: str, stored: Mapping[int, Correction]
+    ) -> tuple[dict[int, Correction], set[int]]:
+        """Return a family's corrections by current sample id, and the ids of the records that lost a text."""
+        followed = {now: stored[then] for now, then in self.followed[family].items() if then in stored}
+        return place_all_texts({**stored, **followed}, followed, self._list_document_folders(family))
+
+    def _list_document_folders(self, family: str) -> list[str]:
+        own = (one for one in self.places if one.asset.group == f"curation_{family}" and one.manifest)
+        return [one.folder for one in own if one.asset.tokens and not one.asset.corrects]
+
     def _list_listings(self, family: str) -> list[Listing]:
         drops = defaultdict[str | None, dict[str, list[str]]](dict)
         for place in self.places:
@@ -96,17 +118,14 @@ class MatchedCorrections:
 
     def _clean(self, family: str, target: Target) -> Target:
         texts = {at: clean_text(text, family, self.template) for at, text in target.texts.items()}
-        return make_target(target.name, texts)
+        return make_target(target.name, texts, target.task)
 
     def _resolve(self, corrections: Corrections, hashes: Mapping[str, str]) -> Corrections:
         found = {}
         for family, stored in corrections.items():
-            own = dict(stored)
+            found[family] = own = self.place_texts(family, stored)[0]
             if is_current_edition(hashes[family]):
                 own |= {
                     id_: finish_texts(one, family, self.template) for id_, one in own.items() if one.texts
                 }
-            found[family] = own | {
-                now: own[then] for now, then in self.followed[family].items() if then in own
-            }
         return found

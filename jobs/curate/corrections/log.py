@@ -22,6 +22,7 @@ from nextscale.infra.families import FAMILIES, Family
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.formats import require_json_format
 from nextscale.infra.outputs.manifest import digest
+from nextscale.jobs.curate.edit.settings import TargetTask
 
 FILE = "corrections.json"
 
@@ -31,12 +32,15 @@ MAX_TEXT = 100_000
 EDITION = 2
 """The `edition` of new actions."""
 
-_FORMAT = 3
+_FORMAT = 4
 
 _SampleId = Annotated[str, Field(pattern="^[0-9a-f]{16}$")]
 
 Contents = dict[Annotated[str, Field(pattern="^[0-9a-f]{1,16}-")], tuple[_SampleId, ...]]
 """The sample ids of all records that had a content key when an action was added, by that key."""
+
+Outline = tuple[Annotated[str, Field(pattern="^([0-9a-f]{12})?$")], ...]
+"""A hash for each text of a document, and an empty string for each image; see `outlines.py`."""
 
 Kind = Literal["reject", "keep", "text", "reset"]
 """What an action does to its records. `reset` removes all their earlier corrections."""
@@ -56,6 +60,10 @@ class Target(BaseModel, frozen=True, extra="forbid"):
         default={}, exclude_if=not_
     )
     """The new texts, by their position among the texts of the record's document."""
+    outline: Outline = Field(default=(), exclude_if=not_)
+    """The outline of the document at the time, if its family has several texts in a document."""
+    task: TargetTask | None = Field(default=None, exclude_if=not_)
+    """The new task of an edit."""
 
 
 class Action(BaseModel, frozen=True, extra="forbid"):
@@ -90,6 +98,8 @@ class Action(BaseModel, frozen=True, extra="forbid"):
 
     @property
     def _verb(self) -> str:
+        if self.kind == "text" and not any(one.texts for one in self.records.values()):
+            return "change the task of"
         return {"text": "change the text of", "reset": "remove the corrections of"}.get(self.kind, self.kind)
 
 
@@ -99,6 +109,14 @@ class Correction:
 
     decision: Literal["reject", "keep"] | None = None
     texts: Mapping[int, str] = field(default_factory=dict)
+    task: str | None = None
+    steps: tuple[Target, ...] = field(default=(), compare=False)
+    """The entries that `texts` combines, in order. Their positions may refer to different outlines."""
+
+    @property
+    def effect(self) -> tuple[object, ...]:
+        """The values that enter a fingerprint. Without a task, they are those of earlier releases."""
+        return self.decision, sorted(self.texts.items()), *([self.task] if self.task else [])
 
 
 @dataclass(frozen=True)
@@ -186,7 +204,9 @@ class Log(BaseModel, frozen=True, extra="forbid"):
                 before = own.pop(int(id_, 16), Correction())
                 if action.kind != "reset":
                     decision = before.decision if action.kind == "text" else action.kind
-                    own[int(id_, 16)] = Correction(decision, {**before.texts, **target.texts})
+                    texts, task = {**before.texts, **target.texts}, target.task or before.task
+                    steps = (*before.steps, target) if target.texts else before.steps
+                    own[int(id_, 16)] = Correction(decision, texts, task, steps)
         return {family: own for family, own in found.items() if own}
 
     def _identify(self, states: Collection[State]) -> dict[str, dict[int, Identity]]:
@@ -222,7 +242,7 @@ def _list_identities(action: Action) -> Iterator[tuple[int, Identity]]:
 
 def _hash(corrections: Mapping[int, Correction], identities: Mapping[int, Identity]) -> str:
     """Return a hash of a family's corrections, which does not depend on their order."""
-    effects = sorted((id_, one.decision, sorted(one.texts.items())) for id_, one in corrections.items())
+    effects = sorted((id_, *one.effect) for id_, one in corrections.items())
     if not (new := {id_: one for id_, one in identities.items() if one.edition == EDITION}):
         return digest(effects)[:16]
     records = sorted((id_, one.keys, one.name * (len(one.group) > 1)) for id_, one in new.items())

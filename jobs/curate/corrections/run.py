@@ -33,6 +33,7 @@ from nextscale.jobs.curate.catalogue import merge, read_catalogue, set_column, w
 from nextscale.jobs.curate.corrections.follow import follow_records, list_listings
 from nextscale.jobs.curate.corrections.labels import label_images
 from nextscale.jobs.curate.corrections.log import Correction, is_current_edition, read_log
+from nextscale.jobs.curate.corrections.outlines import place_all_texts
 from nextscale.jobs.curate.corrections.restore import plan_restoring
 from nextscale.jobs.curate.corrections.settings import CORRECTION, REJECTED_BY_USER, CorrectSettings
 from nextscale.jobs.curate.corrections.texts import finish_texts
@@ -65,6 +66,9 @@ def run(spec: JobSpec[CorrectSettings], report: Reporter) -> Manifest:
     restoring = plan_restoring(spec, catalogue, _choose_restored(catalogue, corrections, followed))
     rows = [row for unit in restoring for row in behaviour.list_rows(unit.payload)]
     labels = label_images(spec, catalogue, rows, corrections)
+    labels |= {
+        id_: {"task": one.task, "task_by": "correction"} for id_, one in corrections.items() if one.task
+    }
     tars = [file for file in read_manifest(folder).files if file.path.endswith(".tar")]
     units = [Unit[Any](PurePosixPath(one.path).stem, one, max(1, one.rows)) for one in tars]
     units += (Unit(one.name, one.payload, one.size) for one in restoring)
@@ -108,7 +112,8 @@ def _read_corrections(spec: JobSpec[CorrectSettings]) -> tuple[dict[int, Correct
         raise UserError("other corrections were applied during the run", spec.corrections, "Run again")
     stored = log.applied.get(family, {})
     followed = follow_records(list_listings(family, spec.inputs), log.applied_identities[family])
-    return stored | {now: stored[then] for now, then in followed.items()}, followed
+    current = stored | {now: stored[then] for now, then in followed.items()}
+    return place_all_texts(current, followed, spec.inputs[spec.settings.documents])[0], followed
 
 
 def _choose_restored(

@@ -34,9 +34,7 @@ def hash_drop_corrections(log: Log, documents: str, inputs: Mapping[str, Sequenc
     own = {id_: id_ for id_ in ids} | follow_records(list_listings(family, inputs), identities)
     if SPECS[family].piece_stage and any(stored[id_].decision == "keep" for id_ in own.values()):
         return log.hashes[family]  # No input lists the pieces of a restored record.
-    effects = [
-        (now, then, stored[then].decision, sorted(stored[then].texts.items())) for now, then in own.items()
-    ]
+    effects = [(now, then, *stored[then].effect) for now, then in own.items()]
     return digest(sorted(effects))[:16] if effects else None
 
 

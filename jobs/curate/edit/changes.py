@@ -2,6 +2,9 @@
 
 Each function takes an edit's catalogue row, with the columns of `comparison.Comparison`. Synthetic scenes and
 the catalogues of earlier releases lack these columns, and are decided by the column `changed` alone.
+
+A row with the columns of `peers.py` has a task that keywords have only guessed. Such a task never rejects an
+edit by itself: the images, or the other edits with the same instruction, must speak against the edit too.
 """
 
 from __future__ import annotations
@@ -17,6 +20,7 @@ Row = Mapping[str, Any]
 COLUMNS = (
     *("instruction", "changed", "left", "top", "right", "bottom"),
     *("frame_shift", "content_change", "tone_change", "detail_ratio", "edge_agreement"),
+    *("peers", "peer_content_change", "peer_edge_agreement"),
 )
 """The columns that the functions here read, if a catalogue has them."""
 
@@ -37,6 +41,15 @@ _MAX_ALIGNMENT_ERROR = 0.0005
 
 _MOSTLY_CHANGED = 0.7
 """The fraction of changed pixels above which a local edit has not kept a plain background either."""
+
+_MIN_PEERS = 3
+"""The number of edits with one instruction from which their median says what that instruction does."""
+
+_MIN_PEER_CHANGE = 0.01
+"""The median `content_change` from which an instruction asks for more than a new framing."""
+
+_ABOVE_CHANCE = 0.05
+"""The `edge_agreement` that the median of unrelated pairs does not reach."""
 
 _COLOUR_TASKS = ("recolour", "lighting", "style")
 _OBJECT_TASKS = ("add", "remove", "replace", "text")
@@ -67,11 +80,14 @@ def explain_missing_change(row: Row, task: str) -> str | None:
     """Return a sentence if an edit has no change of a kind that its task could ask for, or else None."""
     if measure_change(row) == 0:
         return "Nothing has changed."
-    if row.get("content_change") is None or task not in TASKS:
+    if row.get("content_change") is None:
         return None
     is_moved, instruction = row["frame_shift"] > 0, row["instruction"]
     if row["content_change"] > (_MAX_ALIGNMENT_ERROR if is_moved else 0):
         return None
+    if task not in TASKS:
+        is_odd = is_moved and (_get_peer_median(row, "content_change") or 0) > _MIN_PEER_CHANGE
+        return "The image is only shifted, unlike in other edits with its instruction." if is_odd else None
     if is_moved and (TASKS[task] == "view" or mentions_framing(instruction)):
         return None
     if is_moved and task in _MOVING_TASKS and not _spans_image(row):
@@ -79,6 +95,9 @@ def explain_missing_change(row: Row, task: str) -> str | None:
     # The keywords take "add a warm glow" for the task `add`.
     may_be_gentle = task in (*_COLOUR_TASKS, "background") or mentions_tone(instruction)
     if _has_gentle_change(row) and (may_be_gentle or mentions_detail(instruction)):
+        return None
+    # "Remove the haze" changes only tones. "Add a car" does not, which its other edits show.
+    if row.get("peers") and not is_moved and not _get_peer_median(row, "content_change"):
         return None
     what = "The image is only shifted, cropped or turned" if is_moved else "Only the tones have changed"
     return f"{what}, but the task is {task}."
@@ -92,23 +111,42 @@ def explain_excess_change(row: Row, max_changed: float) -> str | None:
     """
     task, is_aligned = row["task"], row.get("content_change") is not None
     changed = row["content_change" if is_aligned else "changed"]
-    if TASKS.get(task) == "local" and changed > max_changed:
+    # Where the edges still agree, the result is the same scene, and the guess of a local task is wrong.
+    is_refuted = row.get("peers") and not _is_unrelated(row)
+    if TASKS.get(task) == "local" and changed > max_changed and not is_refuted:
         return f"{changed:.0%} of the pixels have changed, and {task} is a local edit"
-    if not is_aligned or max_changed == 1 or task not in (*_COLOUR_TASKS, *_OBJECT_TASKS, *_MOVING_TASKS):
+    if not is_aligned or max_changed == 1 or mentions_framing(row["instruction"]):
         return None
-    if mentions_framing(row["instruction"]):
-        return None
+    if task not in (*_COLOUR_TASKS, *_OBJECT_TASKS, *_MOVING_TASKS):
+        peers_keep_edges = (_get_peer_median(row, "edge_agreement") or 0) > 2 * MIN_EDGE_AGREEMENT
+        is_odd = task not in TASKS and peers_keep_edges and _is_unrelated(row)
+        return "the result is another image, unlike in other edits with its instruction" if is_odd else None
     # Replacing the only object on a plain background also leaves no edge in common.
     keeps_edges = task in _COLOUR_TASKS or row["changed"] > _MOSTLY_CHANGED
-    if (
-        keeps_edges
-        and (agreement := row.get("edge_agreement")) is not None
-        and agreement < MIN_EDGE_AGREEMENT
-    ):
+    if keeps_edges and _is_unrelated(row):
+        agreement = row["edge_agreement"]
         return f"the result is another image (its edges agree by {agreement:.2f}), but the task is {task}"
     if row["frame_shift"] > MAX_DRIFT and task not in _MOVING_TASKS and _spans_image(row):
         return f"the image has moved by {row['frame_shift']:.0%} of its diagonal, but the task is {task}"
     return None
+
+
+def _is_unrelated(row: Row) -> bool:
+    """Return whether the edges of a result agree with its input no more than those of another image would.
+
+    A translation, such as from a map of labels to a photo, keeps few edges. Its peers then show how few.
+    """
+    if (agreement := row.get("edge_agreement")) is None:
+        return False
+    usual = _get_peer_median(row, "edge_agreement") or 0
+    return bool(
+        agreement < (min(MIN_EDGE_AGREEMENT, usual / 3) if usual > _ABOVE_CHANCE else MIN_EDGE_AGREEMENT)
+    )
+
+
+def _get_peer_median(row: Row, measure: str) -> float | None:
+    """Return the median of a measure among the edits with a row's instruction, or None if there are few."""
+    return row[f"peer_{measure}"] if (row.get("peers") or 0) >= _MIN_PEERS else None
 
 
 def _spans_image(row: Row) -> bool:

@@ -34,6 +34,7 @@ from nextscale.jobs.curate.catalogue import (
 )
 from nextscale.jobs.curate.edit.documents import read_again
 from nextscale.jobs.curate.edit.measured import MEASURED, judged_by, measured_verdict, task_of_truth
+from nextscale.jobs.curate.edit.peers import add_peer_columns
 from nextscale.jobs.curate.edit.settings import TASKS, EditJudgeSettings
 from nextscale.jobs.curate.edit.tasks import task_by_words
 from nextscale.jobs.curate.originals import Row, ShardRows, list_unread, plan_units
@@ -66,6 +67,8 @@ def run(spec: JobSpec[EditJudgeSettings], report: Reporter) -> Manifest:
     output = Output(spec.output)
     folder = only_input(spec, "edit/size_matched")
     catalogue = kept_rows(read_catalogue(folder))
+    if isinstance(spec.settings.tasks, SourceText):
+        catalogue = add_peer_columns(catalogue)
     units = plan_units(catalogue.to_pylist(), read_shards(folder), None)
     arguments, models = (
         (spec.settings, spec.cache, spec.inference),

@@ -27,6 +27,8 @@ from nextscale.jobs.curate.edit.comparison import Comparison, compare_images
 from nextscale.jobs.curate.edit.measured import MEASURED, judged_by
 from nextscale.jobs.curate.edit.pairs import measure_pair, thumbnail, working_copy
 from nextscale.jobs.curate.edit.settings import EditLimits, EditScoreSettings
+from nextscale.jobs.curate.forgotten import EMBEDDED_IMAGES, name_embedded
+from nextscale.jobs.curate.pictures.measures import compute_signature
 from nextscale.jobs.curate.stages import Measures, measure
 from nextscale.jobs.ingest.sources import EditRecord
 from nextscale.jobs.ingest.sources.read import read_edits
@@ -77,8 +79,8 @@ def run(spec: JobSpec[EditScoreSettings], report: Reporter) -> Manifest:
         lambda shard: read_edits(source, shard, limits.max_bytes),
         lambda record, shard: score_row(record, shard, limits),
         SCORES_SCHEMA,
-        THUMBNAILS,
-        optional=COMPARISON_FIELDS,
+        (*THUMBNAILS, EMBEDDED_IMAGES.name),
+        optional=(*COMPARISON_FIELDS, EMBEDDED_IMAGES),
     )
     catalogue, files = measure(spec, report, measures, "edits")
     kept = kept_rows(catalogue)
@@ -111,7 +113,10 @@ def score_row(record: EditRecord, shard: Shard, limits: EditLimits) -> dict[str,
     }
     if record.reason is not None:
         return row
-    return row | _score_pictures(pictures, limits, should_align=judged_by(record.truth) == MEASURED)
+    row |= _score_pictures(pictures, limits, should_align=judged_by(record.truth) == MEASURED)
+    if signatures := row.get(EMBEDDED_IMAGES.name):
+        row[EMBEDDED_IMAGES.name] = name_embedded(record.source, signatures)
+    return row
 
 
 def edit_id(instruction: str, pictures: list[bytes], source: str) -> int:
@@ -148,6 +153,9 @@ def _score_pictures(pictures: list[bytes], limits: EditLimits, should_align: boo
         sizes.append(picture.size)
         copies.append(working_copy(picture))
         del picture  # Free this image, which may be large, before the next is decoded.
+    if should_align:  # Nobody takes down a synthetic scene.
+        signed = zip(copies, row["sha256"], strict=True)
+        row[EMBEDDED_IMAGES.name] = [compute_signature(copy) | {"sha256": one} for copy, one in signed]
     # Compare the result with the first input of the same size, or else with the first input.
     compared = sizes.index(sizes[-1]) if sizes[-1] in sizes[:-1] else 0
     return row | {

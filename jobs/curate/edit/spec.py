@@ -40,5 +40,6 @@ SPEC = FamilySpec(
     reserved_names="instruction source_task picture_bytes format width height compared changed left top "
     "right bottom ssim psnr hash_distance before after judge follows score verdict task "
     "task_by maker made_by no_instruction instruction_long small size_mismatch unchanged "
-    "frame_shift content_change tone_change detail_ratio edge_agreement",
+    "frame_shift content_change tone_change detail_ratio edge_agreement peers peer_content_change "
+    "peer_edge_agreement embedded_images",
 )

@@ -93,8 +93,7 @@ def measure(picture: Image.Image) -> dict[str, Any]:
 
     The keys of the result are the columns of `SCORES_SCHEMA` from `entropy` onwards.
     """
-    factor = max(picture.size) // SCORE_SIDE  # Blocks of pixels are averaged first.
-    pixels_hwc = _fit(np.asarray(picture.reduce(factor) if factor > 1 else picture), SCORE_SIDE)
+    pixels_hwc = _reduce(picture)
     grey_hw = cv2.cvtColor(pixels_hwc, cv2.COLOR_RGB2GRAY)
     subject_hw = grey_hw[subject_box(pixels_hwc)]
     share_n = np.bincount(subject_hw.ravel()) / subject_hw.size
@@ -107,10 +106,27 @@ def measure(picture: Image.Image) -> dict[str, Any]:
         "colourfulness": _colourfulness(pixels_hwc),
         "border": border_share(pixels_hwc),
         "frame": frame_share(pixels_hwc),
+        **_sign_pixels(pixels_hwc, grey_hw),
+        "thumbnail": thumbnail,
+    }
+
+
+def compute_signature(picture: Image.Image) -> dict[str, Any]:
+    """Compute only the columns of `measure` by which copies of an RGB image are recognised."""
+    pixels_hwc = _reduce(picture)
+    return _sign_pixels(pixels_hwc, cv2.cvtColor(pixels_hwc, cv2.COLOR_RGB2GRAY))
+
+
+def _reduce(picture: Image.Image) -> Any:
+    factor = max(picture.size) // SCORE_SIDE  # Blocks of pixels are averaged first.
+    return _fit(np.asarray(picture.reduce(factor) if factor > 1 else picture), SCORE_SIDE)
+
+
+def _sign_pixels(pixels_hwc: Any, grey_hw: Any) -> dict[str, Any]:
+    return {
         "perceptual_hash": int(str(imagehash.phash(Image.fromarray(grey_hw))), 16),
         "colours": _cells(pixels_hwc, COLOUR_SIDE),
         "luminance": _cells(grey_hw, LUMINANCE_SIDE),
-        "thumbnail": thumbnail,
     }
 
 

@@ -15,6 +15,8 @@ from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.media.images import DecodeError, decode, picture_format
 from nextscale.jobs.common.media.previews import refuse_preview
 from nextscale.jobs.curate.content_keys import PIXEL_HASH
+from nextscale.jobs.curate.forgotten import EMBEDDED_IMAGES, name_embedded
+from nextscale.jobs.curate.pictures.measures import compute_signature
 from nextscale.jobs.curate.stages import Measures, measure
 from nextscale.jobs.curate.understanding import FAMILY
 from nextscale.jobs.curate.understanding.settings import CheckDialoguesSettings
@@ -51,8 +53,8 @@ def run(spec: JobSpec[CheckDialoguesSettings], report: Reporter) -> Manifest:
         lambda shard: read_dialogues(settings.source, shard, settings.max_bytes),
         lambda record, shard: _row(record, shard, settings.max_pixels),
         SCHEMA,
-        hidden=(PIXEL_HASH.name,),
-        optional=(PIXEL_HASH,),
+        hidden=(PIXEL_HASH.name, EMBEDDED_IMAGES.name),
+        optional=(PIXEL_HASH, EMBEDDED_IMAGES),
     )
     catalogue, files = measure(spec, report, measures, "dialogues")
     return commit(spec, files, count_rows(catalogue), {})
@@ -74,6 +76,7 @@ def _row(record: DialogueRecord, shard: Shard, max_pixels: int) -> dict[str, Any
         return row | {"reason": reason, "detail": detail}
     return row | {
         PIXEL_HASH.name: "".join(one.pop(PIXEL_HASH.name) for one in row["pictures"]) or None,
+        EMBEDDED_IMAGES.name: name_embedded(record.source, row["pictures"]) or None,
         "turns": len(record.turns),
         "characters": sum(len(turn.text) for turn in record.turns),
         "bytes": sum(map(len, record.images)),
@@ -98,4 +101,5 @@ def _picture(image: bytes, max_pixels: int) -> dict[str, Any]:
         "width": picture.width,
         "height": picture.height,
         PIXEL_HASH.name: hashlib.sha256(f"{picture.size}".encode() + picture.tobytes()).hexdigest()[:16],
+        **compute_signature(picture),
     }

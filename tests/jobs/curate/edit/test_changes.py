@@ -47,7 +47,7 @@ def find_fault(
     *inputs, output = (encode_image(one, "PNG", compress_level=0) for one in images)
     record = replace(EditRecord("a#0", tuple(inputs), output), instruction=instruction)
     row = score_row(record, Shard(name="0", files=(), records=1), EditLimits())
-    table = pa.Table.from_pylist([row | {"sample_id": 1}]).drop_columns(
+    table = pa.Table.from_pylist([row | {"sample_id": 1, "embedded_images": None}]).drop_columns(
         [one.name for one in COMPARISON_FIELDS if is_old]
     )
     (row,) = decide(table, EditFilters(min_side=1)).to_pylist()
