@@ -35,7 +35,7 @@ def judge_result(document: Document, prompt: Written, target: Written, result: W
     if inputs and isinstance(text := prompt[-1], str) and checks.MOVEMENT.fullmatch(text):
         return checks.check_next_frame(inputs[-1], text, result)
     truth = _find_truth(document, prompt, target)
-    return truth and checks.check_image(truth, result)
+    return None if truth is None else checks.check_image(truth, result)
 
 
 def _judge_count(prompt: Written, answer: str, result: Written) -> bool | None:

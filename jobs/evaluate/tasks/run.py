@@ -48,7 +48,7 @@ def run(spec: JobSpec[TaskEvaluationSettings], report: Reporter) -> Manifest:
     """
     output, section = Output(spec.output), spec.settings.task_evaluation
     tasks, done = list_tasks(list(dict.fromkeys(section.edits))), output.receipts()
-    generators, rows, scores = _load_generators(spec), [], {}
+    generators, rows, scores = _load_generators(spec), [], dict[str, dict[str, Any]]()
     with computing_on(section.threads):
         for number, task in enumerate(tasks, 1):
             unit = task.name.replace(" ", "-")
