@@ -105,6 +105,10 @@ def remove_boilerplate(root: Element) -> tuple[int, set[Element]]:
         if number in extract.images or (image in inside and layout.is_illustration(image))
     }
     kept |= {run for run in runs if run not in kept and layout.completes_content(run, images)}
+    # The first and the last section of a manual may lie outside the body. Advertisements are links.
+    start = next(run.block for run in runs if run in kept and run.letters)
+    later = start.xpath("following::img[not(ancestor::a)]")
+    images |= {image for image in later if layout.is_illustration(image)}
     places = [place for run in runs if run not in kept for place in run.places]
     characters = count_characters(" ".join(getattr(*place) for place in places))
     for element, name in places:
@@ -127,9 +131,8 @@ class _Layout:
         return is_caption and box.tag not in ("nav", "footer")
 
     def completes_content(self, run: _Run, images: set[Element]) -> bool:
-        """Return whether a run is a gap in a kept list or table, a caption, or punctuation in the text."""
-        group = next(run.block.iterancestors("ul", "ol", "dl", "table"), None)
-        if group is not None and self._kept[group] > self._dropped[group] and not self._linked[group]:
+        """Return whether a run is in a list or table of the text, a caption, or punctuation in the text."""
+        if any(map(self._belongs_to_text, run.block.iterancestors("ul", "ol", "dl", "table"))):
             return True
         if not run.letters:
             return (
@@ -137,6 +140,12 @@ class _Layout:
             )
         figure = run.block.getparent() if run.block.tag == "figcaption" else None
         return figure is not None and next(figure.iter(*IMAGES), None) in images
+
+    def _belongs_to_text(self, group: Element) -> bool:
+        """Return whether a list or table without links is mostly kept, or continues a kept paragraph."""
+        before = group.getprevious()
+        continues = before is not None and before.tag == "p" and self._kept[before] > 0
+        return not self._linked[group] and (continues or self._kept[group] > self._dropped[group])
 
     def _find_box(self, element: Element) -> Element:
         """Return the outermost element around an element that has none of the main text."""

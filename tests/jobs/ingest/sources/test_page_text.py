@@ -57,6 +57,9 @@ MARKDOWN = {
     "<img src={require('./a.png').default} />\n\n<img src=\"a.png\" style={{width: '50%'}} />": "[a.png]" * 2,
     r"$\mathbf{x}_1+y_{2} \in \{a*b*c\}^{{2}}$": r"$\mathbf{x}_1+y_{2} \in \{a*b*c\}^{{2}}$",
     "From $5 to *about* $10, 50% of {a, b} and x[[1]]": "From $5 to about $10, 50% of {a, b} and x[[1]]",
+    "$10-$25 is **cheap**, S$15 vs S$25\n\n```\necho $A {% x %} $B\n```": (
+        "$10-$25 is cheap, S$15 vs S$25\n\necho $A {% x %} $B"
+    ),
     "A fact[^1].\n\n[^1]: Its source": "A fact.\n\n1. Its source",
     "![](.gitbook/assets/b.png)![](.git/notes.txt)![](.link/a.png)": "[.gitbook/assets/b.png]"
     + "[no_file]" * 2,
@@ -109,11 +112,35 @@ def test_only_the_main_content_of_a_page_is_kept(tmp_path):
     assert found.navigation_characters > len(other)
 
 
+def test_an_image_in_a_short_last_section_is_kept():
+    steps = "".join(f"<p>{make_text(seed, 60)}</p>" for seed in range(3))
+    page = f"""<div><img src=logo.png></div>
+        <div><div>{steps}</div><div><h3>Result</h3><img src=a.png></div></div>
+        <div><a href=shop><img src=advert.png></a></div>"""
+    slots = parse_page("p.html", page.encode()).record.slots
+    assert [slot.name for slot in slots if not slot.problem] == ["a.png"]
+
+
 def test_a_vault_links_images_by_their_names(tmp_path):
     write_files(tmp_path, {"notes/p.md": "![](Pasted%20a.png)", "attachments/Pasted a.png": 1})
     assert format_page(read_folder(tmp_path)[0]) == "[no_file]"
     write_files(tmp_path, {".obsidian/app.json": "{}"})
     assert read_folder(tmp_path)[0].images == (make_image(1),)
+
+
+@pytest.mark.parametrize(
+    ("markup", "expected"),
+    [
+        ("<table><tr><td>Mon<td><ul><li>10 to 8</ul><tr><td>Tue<td><ul><li>Closed</ul></table>", "10 to 8"),
+        ("<table><tr><td><img src=a.png><td><p>Once upon a time there was a kite.</table>", "[a.png]"),
+        ("<ul><li>The first point of the argument<li>The second point</ul>", "- The second point"),
+        ("<p><i>see text</i> </p>", "see text"),
+        ("<section><span><img data-src=a.png></span></section>", "[a.png]"),
+    ],
+)
+def test_lists_tables_and_images_between_paragraphs_stay(tmp_path, markup, expected):
+    page = f"<body><p>{make_text(0, 60)}</p>{markup}<p>{make_text(1, 60)}</p>"
+    assert expected in format_page(read_folder(write_files(tmp_path, {"p.html": page, "a.png": 1}))[0])
 
 
 def test_the_largest_source_of_a_picture_comes_first():
