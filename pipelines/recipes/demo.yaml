@@ -229,24 +229,24 @@ stages:
     packing: *packing
   sft:                  # fine-tuning on dialogues; only the answers count in the loss
     level: demo
-    steps: 100
+    steps: 200
     packs_per_step: 2
     workers: 1
     threads: 2
     mixture:
-      edit: 0.74        # two thirds of the edits change the lighting
+      edit: 0.7         # two thirds of the edits change the lighting
       t2i: 0.05
       understanding: 0.04
-      subject: 0.05
-      video: 0.04
+      subject: 0.09
+      video: 0.03
       text: 0.02
-      thinking: 0.06    # riddles, solved before the image is generated
+      thinking: 0.07    # riddles, solved before the image is generated
     dialogue: true
-    keep_every: 100     # keeps a checkpoint at this interval; the evaluation also samples from each
-    learning_rate: 1.5e-4
-    embedding_learning_rate: 1e-2   # high, because the model has never seen the words of the new skill
+    keep_every: 200     # keeps a checkpoint at this interval; the evaluation also samples from each
+    learning_rate: 1.3e-4
+    embedding_learning_rate: 3e-3   # high, because the model has never seen the words of the new skill
     warmup_steps: 5
-    decay: 0.5
+    decay: 0.7
     caption_dropout: 0
     scale_reweight: 1.2
     packing: *packing
