@@ -48,7 +48,11 @@ def said(call, *arguments, **options):
             "my dandelion among leaves",
             "Try the shipped model flowers or flowers-v2 or unified-base, which knows more of these words",
         ),
-        ("flowers", "two red circles", "Try the shipped model scenes or builtin, which knows these words"),
+        (
+            "flowers",
+            "two red circles",
+            "Try the shipped model scenes or builtin or scenes-v2, which knows these words",
+        ),
         ("flowers", "a portrait of Napoleon", "See its model card for what it knows"),
         # `unified-base` has edited an abalone, but cannot generate one.
         ("scenes", "a red abalone", "It knows coloured shapes, in English"),
