@@ -35,8 +35,10 @@ def test_the_shipped_model_solves_subjects_and_stories_which_builtin_cannot_and_
     asset, recipe = find_asset(
         "stages.alignment.start_from=builtin/transformer", "task_evaluation={examples: 4, edits: [lighting]}"
     )
-    parts = {"training/rl": "transformer", "tokenizer/joint": "joint", "tokenizer/decoder": "decoder"}
+    parts = {"training/rl": "transformer", "tokenizer/decoder": "decoder"}
     inputs = {key: [str(find_weights(f"scenes-v2/{part}"))] for key, part in parts.items()}
+    # The initial model is checked against its own tokenizer, which `scenes-v2` shares.
+    inputs["tokenizer/joint"] = [str(find_weights("builtin/joint"))]
     spec = JobSpec[TaskEvaluationSettings](
         asset=KEY,
         fingerprint="f",

@@ -52,7 +52,7 @@ def test_misfits_are_found_before_anything_trains(tokenizers, other_text, tmp_pa
         f"{start}={tmp_path}/nothing": rf"^{start}: .*nothing: no such folder",
         f"{start}=builtin/joint": rf"^{start}: builtin/joint is no transformer",
         f"{start}={cut.parent}": "model.safetensors is incomplete",
-        f"tokenizer.pretrained={tokenizers['shuffled']}": "Set tokenizer.pretrained to builtin$",
+        f"tokenizer.pretrained={tokenizers['shuffled']}": "Set tokenizer.pretrained to scenes-v2$",
         f"tokenizer.joint.start_from={tokenizers['shuffled']}": "a different image tokenizer",
         "tokenizer.preset=photo": "a different image tokenizer",
         f"model.text_tokenizer={other_text}": "a different text tokenizer",
