@@ -1,9 +1,11 @@
 """The scores of every task before and after training, and the verdicts on the overview's results."""
 
+import shutil
 from dataclasses import replace
 from types import SimpleNamespace
 
 import pytest
+from support import _entries, commit
 
 from nextscale.assets.graph import job_assets
 from nextscale.infra.job import JobSpec
@@ -37,8 +39,8 @@ def test_the_shipped_model_solves_subjects_and_stories_which_builtin_cannot_and_
     )
     parts = {"training/rl": "transformer", "tokenizer/decoder": "decoder"}
     inputs = {key: [str(find_weights(f"scenes-v2/{part}"))] for key, part in parts.items()}
-    # The initial model is checked against its own tokenizer, which `scenes-v2` shares.
-    inputs["tokenizer/joint"] = [str(find_weights("builtin/joint"))]
+    shutil.copytree(find_weights("scenes-v2/joint"), tmp_path / "joint/data")
+    inputs["tokenizer/joint"] = [commit(tmp_path / "joint", "tokenizer/joint", _entries(tmp_path / "joint"))]
     spec = JobSpec[TaskEvaluationSettings](
         asset=KEY,
         fingerprint="f",
