@@ -254,8 +254,8 @@ def test_a_home_keeps_its_passes_its_table_its_labels_and_its_queue(open_project
 def test_a_home_of_unified_keeps_its_splits_its_corrections_and_its_layers(open_project, release):
     old, home = open_project(release), "--home=unified-home"
     states = {one["asset"]: one["state"] for one in old.json("status", home)["assets"]}
-    corrected = ("t2i/scored", "edit/scored", "subject/scored", "video/scored", "video/tracked")
-    outdated = corrected if release == "0.5.0" else ()
+    corrected = ("t2i/scored", "subject/scored", "video/scored", "video/tracked")
+    outdated = ("edit/scored", "edit/judged", *(corrected if release == "0.5.0" else ()))
     assert states == dict.fromkeys(states, "fresh") | dict.fromkeys(outdated, "outdated")
     assert "validation (2 files) is held out, test (2 files) is left out" in old("status", home)
     for command in (json.loads(Path(UNIFIED_COMMAND).read_text()), [home]):
@@ -286,7 +286,10 @@ def test_a_home_of_unified_keeps_its_splits_its_corrections_and_its_layers(open_
 @pytest.mark.parametrize("release", mark_middle_releases(RELEASES[6:]))
 def test_a_home_of_pages_keeps_its_corrections_its_takedown_and_its_continued_model(open_project, release):
     old, home = open_project(release), WEB[0]
-    assert {one["state"] for one in old.json("status", home)["assets"]} == {"fresh"}
+    status = old.json("status", home)
+    states = {one["asset"]: one["state"] for one in status["assets"]}
+    assert states == dict.fromkeys(states, "fresh") | {"web/scored": "outdated"}
+    assert "takedown_warnings" not in status
     assert [one["asset"] for one in old.json("run", home)["assets"] if not one["reused"]] == []
     models = old.json("models", home)["models"]
     assert sorted((one["step"], one["current"]) for one in models) == [(4, False), (6, True)]
