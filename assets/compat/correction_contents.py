@@ -1,4 +1,4 @@
-"""Add content keys to the corrections of release 0.5.0, and outlines to those of releases up to 0.6.0.
+"""Add the content keys that corrections of release 0.5.0 lack, and the outlines that 0.6.0 lacks too.
 
 Both come from the stored outputs, which still list a record after its texts have been edited. They do not
 enter the hash of the corrections, so no output becomes stale.

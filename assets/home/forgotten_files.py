@@ -55,7 +55,7 @@ def find_own_files(home: str, ids: Collection[int], forgotten: Collection[int]) 
 def _find_shared(
     home: str, files: Sequence[Row], forgotten: Collection[int], names: Collection[str]
 ) -> tuple[set[str], set[str]]:
-    """Return the checksums of the files that a remaining record shows, and of those that one resembles.
+    """Return the checksums of the files that remaining records show, and of the files they show copies of.
 
     Only the newest output of each drop before the last takedown counts. A later output may have the very
     record that has returned.

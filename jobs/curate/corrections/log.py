@@ -115,7 +115,7 @@ class Correction:
 
     @property
     def effect(self) -> tuple[object, ...]:
-        """The values that enter a fingerprint. Without a task, they are those of earlier releases."""
+        """The values that enter a fingerprint. A missing task is left out, so earlier hashes stay valid."""
         return self.decision, sorted(self.texts.items()), *([self.task] if self.task else [])
 
 

@@ -132,7 +132,7 @@ def explain_excess_change(row: Row, max_changed: float) -> str | None:
 
 
 def _is_unrelated(row: Row) -> bool:
-    """Return whether the edges of a result agree with its input no more than those of another image would.
+    """Return whether a result shares as few edges with its input as an unrelated image would.
 
     A translation, such as from a map of labels to a photo, keeps few edges. Its peers then show how few.
     """
