@@ -165,6 +165,14 @@ def name_embedded(record: str, images: Iterable[Mapping[str, Any]]) -> list[dict
     return [{**image, "source": f"{record}#image={number}"} for number, image in enumerate(images, 1)]
 
 
+def rename_embedded(row: dict[str, Any], old: str, new: str) -> dict[str, Any]:
+    """Return a row in which the images that `name_embedded` has named follow their record's new name."""
+    images = row.get(EMBEDDED_IMAGES.name)
+    if not images or not images[0]["source"].startswith(f"{old}#image="):
+        return row
+    return row | {EMBEDDED_IMAGES.name: name_embedded(new, images)}
+
+
 def list_embedded(row: Mapping[str, Any]) -> list[dict[str, Any]]:
     """Return the `EMBEDDED_IMAGES` of a row, each with the id that `Document.origins` gives its file."""
     images = row.get(EMBEDDED_IMAGES.name) or ()

@@ -53,7 +53,7 @@ from nextscale.jobs.curate.catalogue import (
     reject,
     rejected_before,
 )
-from nextscale.jobs.curate.forgotten import REASON, ForgottenImages, read_signatures
+from nextscale.jobs.curate.forgotten import REASON, ForgottenImages, read_signatures, rename_embedded
 from nextscale.jobs.curate.once import Work, once
 from nextscale.jobs.curate.record_keys import hash_record
 from nextscale.jobs.curate.unchanged import RANGE, Rows, UnchangedFiles, join_rows
@@ -330,6 +330,7 @@ def _find_earlier(
         if any(row["reason"] not in (None, REASONS[TEST]) for row in rows):
             return None
         rows = [row | {"source": record.source + row["source"].removeprefix(name)} for row in rows]
+        rows = [rename_embedded(row, name, record.source) for row in rows]
     return None if images and any(images.has(row, record) for row in rows) else rows
 
 

@@ -33,6 +33,7 @@ _TYPES = _MEDIA | {
     "turns": pa.list_(pa.struct([("role", pa.string()), ("text", pa.string())])),
     "slots": pa.list_(pa.struct([("offset", pa.int64()), ("name", pa.string())])),
     "navigation_characters": pa.int64(),
+    "dropped_markup": pa.list_(pa.string()),
 }
 """The Arrow type of each record field that is not a string."""
 
