@@ -42,9 +42,9 @@ LIMITS = {
         "pixels per side of a requested size": "jobs.generate.serve.bodies:MAX_SIDE",
     },
     "Web UI": {
-        "trainings of a sweep": "pipelines.pages.launch_form:MAX_SWEEP",
-        "requests in the queue": "pipelines.pages.launch_queue:MAX_REQUESTS",
-        "records that a page loads": "pipelines.pages.home:MOST_RECORDS",
+        "trainings of a sweep": "pipelines.pages.training.launch_form:MAX_SWEEP",
+        "requests in the queue": "pipelines.pages.training.launch_queue:MAX_REQUESTS",
+        "records that a page loads": "pipelines.pages.common.snapshot:MOST_RECORDS",
     },
 }
 """The constant that holds each limit, as `module:NAME`, by heading and by description."""

@@ -269,7 +269,7 @@ class Project:
             dry_run: whether to only return the changes.
         """
         from nextscale.pipelines.datasets.queries import replace_text
-        from nextscale.pipelines.pages.record_texts import Replacement
+        from nextscale.pipelines.pages.data.record_texts import Replacement
 
         replacement = Replacement(old, new, whole_words)
         return replace_text(self._workspace(), family, replacement, where or {}, dry_run)

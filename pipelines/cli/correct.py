@@ -94,7 +94,7 @@ def _replace_text(
     dry_run: bool,
 ) -> None:
     from nextscale.pipelines.datasets.queries import replace_text
-    from nextscale.pipelines.pages.record_texts import Replacement
+    from nextscale.pipelines.pages.data.record_texts import Replacement
 
     changes = replace_text(workspace, family, Replacement(*phrases, whole_words), where, dry_run)
     for one in changes:

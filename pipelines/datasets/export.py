@@ -99,7 +99,7 @@ def _choose_ids(
     """Return the sample ids of the chosen documents, or None if the choices do not restrict them."""
     if not choices.where and choices.records is None:
         return None
-    from nextscale.pipelines.pages.gallery_view import open_view  # This import loads DuckDB and FastAPI.
+    from nextscale.pipelines.pages.data.gallery_view import open_view  # This import loads DuckDB and FastAPI.
 
     with open_view(workspace, family, choices.where) as view:
         ids = set(view.find_kept_ids(assets, view.list_names() if choices.where else None).to_pylist())

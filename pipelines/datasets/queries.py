@@ -7,9 +7,9 @@ from typing import Any
 
 from nextscale.infra.errors import UserError
 from nextscale.pipelines.api.views import make_view
-from nextscale.pipelines.pages.data_filters import parse_number
-from nextscale.pipelines.pages.gallery_view import open_view
-from nextscale.pipelines.pages.record_texts import Replacement, build_targets
+from nextscale.pipelines.pages.data.data_filters import parse_number
+from nextscale.pipelines.pages.data.gallery_view import open_view
+from nextscale.pipelines.pages.data.record_texts import Replacement, build_targets
 from nextscale.pipelines.workspace.embeddings import compute_embeddings, list_embeddings, rank_images
 from nextscale.pipelines.workspace.home import Workspace
 

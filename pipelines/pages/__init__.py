@@ -1,13 +1,10 @@
 """The web UI that `nextscale up` serves: a FastAPI application with Jinja templates and htmx.
 
-Read `app.py` first, which assembles the routes. `server.py` runs the application next to Dagster's UI,
-`site.py` has the state that all routes share, and `home.py` reads the home. Most other modules are one page
-each, such as `overview`, `data`, `thresholds`, `training`, `benchmarks` and `draw`, with a template in
-`templates/`. `start.py` begins a project from a folder, `corrections.py` corrects records, and `launch.py`
-puts trainings into `launch_queue.py`. The scripts in `static/` need no build step.
-
-The gallery is `data.py`, with its filters in `data_filters.py` and its script in `static/gallery/main.js`.
-`viewer.py` shows one record over it.
+Read `app.py` first, which assembles the routes. `server.py` runs the application next to Dagster's UI, and
+`site.py` has the state that all routes share. Each of the five *places* in the header has a package with its
+routes and its `templates/`: `overview`, `data`, `training`, `generate` and `settings`. The names of templates
+are unique across these packages. `common/` has the code that several places use. The scripts in `static/`
+need no build step.
 
 The package uses these terms:
 

@@ -20,38 +20,37 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 from nextscale.assets.execution.killed import find_killed_runs
 from nextscale.infra.errors import UserError
 from nextscale.jobs.generate.serve.api import create_api
-from nextscale.pipelines.pages import (
-    benchmarks,
-    charts,
+from nextscale.pipelines.pages.common.commands import Commands
+from nextscale.pipelines.pages.common.snapshot import Home
+from nextscale.pipelines.pages.data import (
+    add_data,
     clips,
     composition,
     corrections,
-    data,
     data_cards,
-    data_changes,
     dataset_export,
-    draw,
+    gallery,
+    pictures,
+    thresholds,
+    viewer,
+)
+from nextscale.pipelines.pages.data.catalogues import Catalogues
+from nextscale.pipelines.pages.data.recounts import Recounts
+from nextscale.pipelines.pages.generate import generate_page
+from nextscale.pipelines.pages.overview import overview_images, overview_page, schedules
+from nextscale.pipelines.pages.settings import recipe_page, settings_page
+from nextscale.pipelines.pages.site import Here, Site, refuse_switch
+from nextscale.pipelines.pages.training import (
+    benchmarks,
+    charts,
+    compare_page,
+    data_changes,
     launch,
     model_page,
-    overview,
-    overview_images,
-    pictures,
-    recipe,
     review,
-    schedules,
-    settings_page,
-    start,
-    thresholds,
-    training,
-    variants,
-    viewer,
+    training_page,
     watching,
 )
-from nextscale.pipelines.pages.catalogues import Catalogues
-from nextscale.pipelines.pages.commands import Commands
-from nextscale.pipelines.pages.home import Home
-from nextscale.pipelines.pages.recounts import Recounts
-from nextscale.pipelines.pages.site import Here, Site, refuse_switch
 
 _HEADERS = {
     # Even if markup from a caption got into a page, it could neither run nor load anything.
@@ -97,21 +96,21 @@ def create_app(site: Site) -> ASGIApp:
     app = FastAPI(openapi_url=None, dependencies=[Depends(_refuse_changes)])
     app.state.site = site
     for module in (
-        overview,
+        overview_page,
         overview_images,
-        data,
+        gallery,
         viewer,
         clips,
         corrections,
         composition,
         thresholds,
         data_cards,
-        training,
+        training_page,
         model_page,
         watching,
         charts,
         schedules,
-        variants,
+        compare_page,
         data_changes,
         benchmarks,
         review,
@@ -120,12 +119,14 @@ def create_app(site: Site) -> ASGIApp:
         app.include_router(module.routes)
     if not site.read_only:
         app.include_router(launch.routes)
-        app.include_router(start.routes)
+        app.include_router(add_data.routes)
         app.include_router(dataset_export.routes)
-        app.include_router(recipe.routes)  # A recipe names paths and servers, which visitors need not see.
+        app.include_router(
+            recipe_page.routes
+        )  # A recipe names paths and servers, which visitors need not see.
         app.include_router(settings_page.routes)
-        app.include_router(draw.routes)
-        app.mount("/v1", create_api(draw.HomeModels(site.home)))
+        app.include_router(generate_page.routes)
+        app.mount("/v1", create_api(generate_page.HomeModels(site.home)))
     app.mount("/static", StaticFiles(directory=Path(__file__).parent / "static"))
     for kind in (UserError, HTTPException, RequestValidationError, Exception):
         app.add_exception_handler(kind, _explain)

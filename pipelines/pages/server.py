@@ -36,10 +36,10 @@ from nextscale.infra.system.processes import Child
 from nextscale.infra.system.web import Guard
 from nextscale.pipelines.cli.up import LOOPBACK, TOKEN_VARIABLE
 from nextscale.pipelines.pages.app import create_app, open_site
-from nextscale.pipelines.pages.content_search import prepare_search
+from nextscale.pipelines.pages.common.home_models import read_ahead
+from nextscale.pipelines.pages.common.snapshot import Home
 from nextscale.pipelines.pages.dagster_link import add_link_back
-from nextscale.pipelines.pages.home import Home
-from nextscale.pipelines.pages.home_models import read_ahead
+from nextscale.pipelines.pages.data.content_search import prepare_search
 from nextscale.pipelines.pages.site import DAGSTER
 from nextscale.pipelines.workspace.home import take_turn_to_open
 

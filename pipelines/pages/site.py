@@ -19,16 +19,17 @@ from fastapi.responses import HTMLResponse
 from nextscale.assets.home.corrections import read_corrections
 from nextscale.infra.errors import UserError
 from nextscale.infra.launching.job_progress import format_duration
-from nextscale.pipelines.pages.catalogues import Catalogues
-from nextscale.pipelines.pages.commands import Commands
-from nextscale.pipelines.pages.home import Home
+from nextscale.pipelines.pages.common.commands import Commands
+from nextscale.pipelines.pages.common.snapshot import Home
+from nextscale.pipelines.pages.data.catalogues import Catalogues
+from nextscale.pipelines.pages.data.recounts import Recounts
 from nextscale.pipelines.pages.navigation import build_navigation
-from nextscale.pipelines.pages.recounts import Recounts
 from nextscale.pipelines.workspace.comparison import format_yaml
 from nextscale.pipelines.workspace.series import FINAL_VALUES
 
 DAGSTER = "/dagster"
 
+_FOLDER = Path(__file__).parent
 _RECIPE_LOCK = threading.Lock()
 
 
@@ -105,7 +106,7 @@ def _readable(value: Any) -> str:
 
 
 _TEMPLATES = jinja2.Environment(
-    loader=jinja2.FileSystemLoader(Path(__file__).parent / "templates"),
+    loader=jinja2.FileSystemLoader([_FOLDER / "templates", *sorted(_FOLDER.glob("*/templates"))]),
     autoescape=True,
     undefined=jinja2.StrictUndefined,
     trim_blocks=True,

@@ -49,7 +49,7 @@ from transformers import Qwen2Config, Qwen2ForCausalLM
 
 from nextscale import Project, __version__
 from nextscale.pipelines.pages.app import create_app, open_site
-from nextscale.pipelines.pages.launch_queue import LaunchQueue
+from nextscale.pipelines.pages.training.launch_queue import LaunchQueue
 from nextscale.pipelines.workspace.home import resume
 
 HERE = Path(__file__).parent

@@ -46,8 +46,8 @@ from nextscale.jobs.common.formats.token_readers import DocumentReader, PackRead
 from nextscale.jobs.curate.t2i import score as score_job
 from nextscale.jobs.pack import run as pack_job
 from nextscale.pipelines.pages.app import create_app, open_site
-from nextscale.pipelines.pages.launch_queue import LaunchQueue
-from nextscale.pipelines.pages.launch_request import prepare_command
+from nextscale.pipelines.pages.training.launch_queue import LaunchQueue
+from nextscale.pipelines.pages.training.launch_request import prepare_command
 from nextscale.pipelines.workspace.drafting import begin, draft
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.trained import find_trained

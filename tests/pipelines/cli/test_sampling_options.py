@@ -155,7 +155,7 @@ def test_the_help_of_a_flag_has_its_description_and_range():
 
 
 def test_the_web_ui_has_the_declared_bounds():
-    page = (Path(DEMO_RECIPE).parents[1] / "pages/templates/draw.html").read_text()
+    page = (Path(DEMO_RECIPE).parents[1] / "pages/generate/templates/draw.html").read_text()
     inputs = {
         name: rest for name, rest in re.findall(r'<input [^>]*name="(\w+)"([^>]*)', page) if name in OPTIONS
     }

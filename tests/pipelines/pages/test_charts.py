@@ -7,7 +7,7 @@ import pytest
 from tests.pipelines.pages.test_pages import visit
 
 from nextscale.jobs.train.so_far import METRICS
-from nextscale.pipelines.pages.charts import MAX_POINTS
+from nextscale.pipelines.pages.training.charts import MAX_POINTS
 from nextscale.pipelines.workspace.drafting import begin
 
 pytestmark = pytest.mark.integration

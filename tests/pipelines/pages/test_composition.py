@@ -13,7 +13,7 @@ from PIL import Image
 from nextscale.infra.outputs.manifest import Output
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.curate.t2i.topics import _show_subtopics
-from nextscale.pipelines.pages import composition
+from nextscale.pipelines.pages.data import composition
 from nextscale.pipelines.pages.site import Site
 
 

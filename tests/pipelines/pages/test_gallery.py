@@ -23,9 +23,9 @@ from nextscale.assets.home.forgotten import Forgotten, add_forgotten
 from nextscale.infra.errors import UserError
 from nextscale.infra.system.web import Guard
 from nextscale.pipelines.cli.main import app
-from nextscale.pipelines.pages.launch_request import LaunchRequest
-from nextscale.pipelines.pages.record_texts import Replacement
+from nextscale.pipelines.pages.data.record_texts import Replacement
 from nextscale.pipelines.pages.server import _serving
+from nextscale.pipelines.pages.training.launch_request import LaunchRequest
 
 GALLERY = "/data/t2i/captioned"
 MARKUP = "</textarea><img src=x id=injected>"
@@ -125,7 +125,7 @@ class User:
 
 @pytest.fixture
 def user(project, browser, monkeypatch):
-    monkeypatch.setattr("nextscale.pipelines.pages.data.PAGE", 3)
+    monkeypatch.setattr("nextscale.pipelines.pages.data.gallery.PAGE", 3)
     port = find_free_port()
     with visit(project.home) as visitor, _serving(Guard(visitor.app), [("127.0.0.1", port)]):
         yield User(browser, f"http://127.0.0.1:{port}")

@@ -8,10 +8,10 @@ import pytest
 from tests.waiting import wait_until
 
 from nextscale.infra.errors import UserError
-from nextscale.pipelines.pages import running_command
-from nextscale.pipelines.pages.commands import Commands
-from nextscale.pipelines.pages.launch_queue import MAX_REQUESTS
-from nextscale.pipelines.pages.launch_request import Hyperparameters, LaunchRequest
+from nextscale.pipelines.pages.common import running_command
+from nextscale.pipelines.pages.common.commands import Commands
+from nextscale.pipelines.pages.training.launch_queue import MAX_REQUESTS
+from nextscale.pipelines.pages.training.launch_request import Hyperparameters, LaunchRequest
 from nextscale.pipelines.workspace.drafting import begin, draft
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.retrain import archive_recipe

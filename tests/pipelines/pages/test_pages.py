@@ -26,11 +26,11 @@ from tests.waiting import wait_until
 from nextscale.assets.home.forgotten import read_forgotten
 from nextscale.assets.planner.plan import materialize_stale
 from nextscale.infra.files import storage
-from nextscale.pipelines.pages import running_command
 from nextscale.pipelines.pages.app import create_app, open_site
-from nextscale.pipelines.pages.catalogues import Search
+from nextscale.pipelines.pages.common import running_command
+from nextscale.pipelines.pages.data.catalogues import Search
+from nextscale.pipelines.pages.data.thresholds import limits_of
 from nextscale.pipelines.pages.site import Site
-from nextscale.pipelines.pages.thresholds import limits_of
 from nextscale.pipelines.workspace.drafting import begin
 from nextscale.pipelines.workspace.home import Workspace, resume
 

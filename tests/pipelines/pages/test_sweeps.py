@@ -15,8 +15,8 @@ import nextscale
 from nextscale.infra.errors import StoppedError, UserError
 from nextscale.jobs.train.progress import read_standing, running_trainings
 from nextscale.jobs.train.stopping import ask_to_stop
-from nextscale.pipelines.pages.launch_queue import LaunchQueue
-from nextscale.pipelines.pages.launch_request import prepare_command
+from nextscale.pipelines.pages.training.launch_queue import LaunchQueue
+from nextscale.pipelines.pages.training.launch_request import prepare_command
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.resolve import find_stored, stored_models
 

@@ -1,0 +1,57 @@
+"""Summarise a home's assets as the steps from its sources to its model, for the Overview page."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from typing import Literal
+
+from nextscale.pipelines.pages.common.snapshot import Snapshot, Stage
+
+StepName = Literal["curation", "tokens", "packs", "training"]
+
+
+@dataclass(frozen=True)
+class Step:
+    """One step of the pipeline, with the assets that hold its results."""
+
+    stages: list[Stage]
+    counted: str = ""
+    """The key of the manifests' metadata that has the size of a result. Default: the kept records count."""
+
+    @property
+    def state(self) -> str:
+        """The combined state of the step's assets: `fresh`, `failed`, `stale` or `missing`."""
+        if all(one.is_usable for one in self.stages):
+            return "fresh"
+        states = {one.state for one in self.stages}
+        return next((one for one in ("failed", "stale") if one in states), "missing")
+
+    @property
+    def size(self) -> int:
+        """The number of documents, packs or training steps in the step's results."""
+        corrected = {one.asset.corrects for one in self.stages if one.outputs}
+        stages = [one for one in self.stages if one.key not in corrected]
+        if not self.counted:
+            return sum(one.counts.kept for one in stages)
+        outputs = (made for one in stages for made in one.outputs.values())
+        return sum(made.manifest.metadata.get(self.counted, 0) for made in outputs)
+
+    @property
+    def selection(self) -> str:
+        """The value of `--select` that builds the step and what it needs."""
+        return ",".join(one.key for one in self.stages)
+
+
+def list_steps(home: Snapshot) -> dict[StepName, Step]:
+    """Return the steps that the home's recipe has, in order."""
+
+    def find(prefix: str) -> list[Stage]:
+        return [one for key, one in home.stages.items() if key.startswith(prefix)]
+
+    steps: dict[StepName, Step] = {
+        "curation": Step([one for one in home.stages.values() if one.family and one.asset.tokens]),
+        "tokens": Step(find("tokens/")),
+        "packs": Step(find("packs/"), "packs"),
+        "training": Step(find("training/"), "steps"),
+    }
+    return {name: step for name, step in steps.items() if step.stages}

@@ -1,0 +1,91 @@
+"""Serve the Compare page, which shows a recipe's variants, or any stored models, side by side."""
+
+from __future__ import annotations
+
+from typing import Annotated
+
+from fastapi import APIRouter, HTTPException, Query, Response
+
+from nextscale.infra.files import storage
+from nextscale.pipelines.pages.common.chart_lock import CHART_LOCK
+from nextscale.pipelines.pages.common.home_models import find_home_model, open_for_request
+from nextscale.pipelines.pages.site import Here, Site
+from nextscale.pipelines.pages.training.charts import describe_comparison
+from nextscale.pipelines.workspace.comparison import Comparison, compare
+from nextscale.pipelines.workspace.resolve import stored_models
+from nextscale.pipelines.workspace.run_metrics import Curve
+from nextscale.pipelines.workspace.series import read_series
+
+_PROMPTS = 8
+
+LATEST = 6
+"""The number of models that the page compares if none are named."""
+
+Models = Annotated[tuple[str, ...], Query(alias="model", max_length=20)]
+
+routes = APIRouter()
+
+
+@routes.get("/variants")
+def variants(site: Here, models: Models = ()) -> Response:
+    """Render the Compare page, with the differing settings, final metrics, training curves and samples."""
+    # Drop the cached comparison, because a running training has new curves.
+    site.home.look().comparisons.pop(models, None)
+    found = _comparison(site, models)
+    prompts = (
+        list(dict.fromkeys(prompt for some in found.samples.values() for prompt in some)) if found else []
+    )
+    charts = (
+        {
+            asset: describe_comparison(sources, list(found.variants), len(found.seeds) > 1)
+            for asset, sources in found.curve_sources.items()
+        }
+        if found
+        else {}
+    )
+    prompts = prompts[:: len(prompts) // _PROMPTS or 1][:_PROMPTS]
+    return site.page("variants", found=found, models=models, prompts=prompts, charts=charts)
+
+
+@routes.get("/variants/curve")
+def curve(site: Here, asset: str, name: str, models: Models = ()) -> Response:
+    """Render a PNG chart of one curve, such as the loss, for all variants, for embedding in other pages."""
+    # This import loads matplotlib, which would slow down the server's start.
+    from nextscale.jobs.common.charts.bands import band_chart
+
+    found = _comparison(site, models)
+    curves: dict[str, list[Curve]] = {variant: [] for variant in found.variants} if found else {}
+    for one in found.curve_sources.get(asset, {}).get(name, []) if found else []:
+        series = read_series(one.folder, [one.metric], one.last_step).values()
+        curves[one.variant] += [own.to_dict() for own in series]
+    if not any(curves.values()):
+        raise HTTPException(404, "No run has this curve.")
+    with CHART_LOCK:
+        return Response(band_chart(curves, name), media_type="image/png")
+
+
+@routes.get("/variants/sample")
+def sample(site: Here, variant: str, number: Annotated[int, Query(ge=0)], models: Models = ()) -> Response:
+    """Return the sample image with the index `number` that a variant's model generated."""
+    found = _comparison(site, models)
+    uris = list(found.samples.get(variant, {}).values()) if found else []
+    if number >= len(uris):
+        raise HTTPException(404, "There is no such image.")
+    return Response(storage.read_bytes(uris[number]), media_type="image/png")
+
+
+def _comparison(site: Site, models: tuple[str, ...]) -> Comparison | None:
+    """Return the comparison of the named models or the recipe's variants, or None if there is none.
+
+    The result is cached in the snapshot, for the page's image requests.
+    """
+    home = site.home.last_look()
+    if home.project.recipe.has_several_runs and not models:
+        return home.comparison
+    if models not in home.comparisons:
+        workspace = open_for_request(home)
+        found = [find_home_model(workspace, name, finished=False) for name in models]
+        if not (found or (found := stored_models(workspace)[-LATEST:])[1:]):
+            return None
+        home.comparisons[models] = compare(workspace, [one.title for one in found], with_curves=False)
+    return home.comparisons[models]

@@ -1,0 +1,93 @@
+"""Read and serve the progress, losses and samples of one training, whether finished or not."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Annotated, Any
+
+from fastapi import APIRouter, HTTPException, Query, Response
+
+from nextscale.infra.files import storage
+from nextscale.jobs.train.progress import CURVES, Standing, read_standing
+from nextscale.jobs.train.so_far import METRICS, sampled_steps, samples_at
+from nextscale.pipelines.pages.common.chart_lock import CHART_LOCK
+from nextscale.pipelines.pages.site import Here, link
+from nextscale.pipelines.workspace.labels import run_of
+from nextscale.pipelines.workspace.ranking import Losses, read_losses
+from nextscale.pipelines.workspace.series import HELD_OUT_LOSS, LOSS, read_series
+
+Run = Annotated[str, Query(pattern=r"^[^.].*/[0-9a-f]{16}$")]
+"""A query parameter that identifies a training by its folder, relative to the home's `checkpoints/`."""
+
+routes = APIRouter(prefix="/training")
+
+
+@dataclass(frozen=True)
+class TrainingSnapshot:
+    """A snapshot of the training in an output folder: its progress and its latest losses."""
+
+    folder: str
+    title: str
+    """The training's name for display."""
+
+    @property
+    def run(self) -> str:
+        """The training's identifier in URLs: its folder, relative to the home's `checkpoints/`."""
+        return run_of(self.folder)
+
+    @cached_property
+    def standing(self) -> Standing | None:
+        """The progress of the training, or None if it has finished or never began."""
+        return None if storage.exists(storage.join(self.folder, METRICS)) else read_standing(self.folder)
+
+    @cached_property
+    def losses(self) -> Losses:
+        """The training loss and the held-out loss, as far as the training has got."""
+        return read_losses(self.folder)
+
+
+def folder_of(site: Here, run: str) -> str:
+    """Return the folder of the training that a URL names. Raise HTTP 404 if it is outside `checkpoints/`."""
+    try:
+        return storage.join(site.home.uri, "checkpoints", run)
+    except ValueError as error:
+        raise HTTPException(404, "There is no such training.") from error
+
+
+@routes.get("/curve")
+def curve(site: Here, run: Run) -> Response:
+    """Render a training's loss and held-out loss as a PNG chart, for embedding in other pages."""
+    # This import loads matplotlib, which would slow down the server's start.
+    from nextscale.jobs.common.charts.bands import band_chart
+
+    titles, found = {LOSS: "training", HELD_OUT_LOSS: "held out"}, read_series(folder_of(site, run), CURVES)
+    if not found:
+        raise HTTPException(404, "This training has no losses yet.")
+    with CHART_LOCK:
+        png = band_chart({titles[name]: [series.to_dict()] for name, series in found.items()}, "loss")
+    return Response(png, media_type="image/png")
+
+
+@routes.get("/samples")
+def list_samples(site: Here, run: Run, step: int | None = None) -> dict[str, Any]:
+    """Return the `steps` at which a training generated samples, and the `images` of one `step`.
+
+    The default is the latest step. Each image is a pair of its prompt and its URL.
+    """
+    folder = folder_of(site, run)
+    steps, standing = sampled_steps(folder), read_standing(folder)
+    step = step if step in steps else max(steps, default=None)
+    prompts = [] if step is None else samples_at(folder, step)
+    images = [(one, link("/training/sample", run=run, step=step, number=n)) for n, one in enumerate(prompts)]
+    return {"steps": steps, "step": step, "images": images, "running": bool(standing and standing.running)}
+
+
+@routes.get("/sample")
+def sample(site: Here, run: Run, step: int, number: Annotated[int, Query(ge=0)]) -> Response:
+    """Return the sample image with the index `number` that a training generated at a step."""
+    folder = folder_of(site, run)
+    uris = list(samples_at(folder, step).values()) if step in sampled_steps(folder) else []
+    if number >= len(uris):
+        raise HTTPException(404, "There is no such image.")
+    return Response(storage.read_bytes(uris[number]), 200, {"Cache-Control": "max-age=3600"}, "image/png")
