@@ -49,7 +49,7 @@ def project_from_environment() -> Project:
         return Project(recipe, resolve_home(), change_stages=_change_stages)
     if recipe.fit is None:
         return Project(recipe, resolve_home())
-    from nextscale.pipelines.workspace.fit import draft_with_fit
+    from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 
     workspace = draft_with_fit(None, path)
     return Project(workspace.recipe, workspace.home, around_step=contextmanager(partial(_store, workspace)))
@@ -62,8 +62,8 @@ def _store(workspace: Workspace) -> Iterator[None]:
 
 
 def _change_stages(changes: Mapping[str, Mapping[str, Any]], stores: bool) -> Recipe:
-    from nextscale.pipelines.workspace.fit import draft_with_fit
-    from nextscale.pipelines.workspace.retrain import overrides_of
+    from nextscale.pipelines.workspace.models.retrain import overrides_of
+    from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 
     recipe = load_recipe()
     overrides = [one for stage, given in changes.items() for one in overrides_of(recipe, stage, given)]

@@ -26,7 +26,7 @@ from nextscale.jobs.curate.faces.settings import Blurring
 from nextscale.jobs.curate.redaction.settings import Redacting
 from nextscale.jobs.ingest.sources.settings import Sources
 from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
-from nextscale.pipelines.workspace.drafting import begin
+from nextscale.pipelines.workspace.recipes.drafting import begin
 
 PLUGIN = """\
 from pathlib import Path

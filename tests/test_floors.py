@@ -157,7 +157,7 @@ MAIN_PATH = (
     "assets/lineage/*",
     "assets/planner/*",
     "pipelines/jobs.py",
-    "pipelines/workspace/drafting.py",
+    "pipelines/workspace/recipes/drafting.py",
 )
 """The files that show how an asset is built. They must make sense without knowing any release."""
 
@@ -409,7 +409,11 @@ def test_earlier_releases_stay_behind_the_compat_packages() -> None:
         ("assets/execution/build.py", "from nextscale.assets.compat.first_release.adoption import x", True),
         ("assets/home/locate.py", "def f():\n    from nextscale.assets.compat import first_release", True),
         ("pipelines/compat/old_jobs.py", "import nextscale.assets.compat.first_release", True),
-        ("pipelines/workspace/fit.py", "from nextscale.pipelines.compat.shipped_recipes import _X", True),
+        (
+            "pipelines/workspace/recipes/fit.py",
+            "from nextscale.pipelines.compat.shipped_recipes import _X",
+            True,
+        ),
         ("assets/planner/plan.py", "# Release 0.1.0 had no such stage.", True),
         ("assets/execution/build.py", "from nextscale.assets.compat.legacy_outputs import x", False),
         ("assets/compat/legacy_home.py", "import nextscale.assets.compat.first_release  # 0.1.0", False),

@@ -47,7 +47,7 @@ from nextscale.jobs.common.models.load import model_hash
 from nextscale.jobs.generate.generator import Generator, sample_seeds
 from nextscale.jobs.reinforce.compare import measure_change
 from nextscale.jobs.reinforce.settings import TRAINING
-from nextscale.pipelines.workspace.drafting import SHIPPED
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 
 Flower = tuple[str, str]
 """A colour and a kind."""

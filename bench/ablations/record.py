@@ -15,8 +15,8 @@ from PIL import Image
 
 from bench.harness import write_result
 from nextscale.jobs.common.charts.bands import band_chart
-from nextscale.pipelines.workspace.comparison import compare
 from nextscale.pipelines.workspace.home import resume
+from nextscale.pipelines.workspace.models.comparison import compare
 
 PICTURES = Path(__file__).parents[2] / "docs/pictures"
 

@@ -17,7 +17,7 @@ import numpy as np
 from PIL import Image
 
 from bench.harness import kept, write_result
-from nextscale.pipelines.workspace.embeddings import SEARCH_MODEL
+from nextscale.pipelines.workspace.data.embeddings import SEARCH_MODEL
 
 PER_SUBJECT, PER_FLOWER = 3, 8
 FLOWERS = "daisy dandelion roses sunflowers tulips"

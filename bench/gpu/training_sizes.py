@@ -14,7 +14,7 @@ from typing import Any
 
 from bench.harness import write_result
 from nextscale.pipelines.cli.plan import plan as print_plan
-from nextscale.pipelines.workspace.fit import draft_with_fit
+from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 
 CASES = {
     "unified": ((200, 20_000, 2_000_000), (("T4", 1), ("RTX-4090", 1), ("H100", 8))),

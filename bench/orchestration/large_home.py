@@ -29,10 +29,10 @@ from nextscale.infra.outputs.manifest import FileEntry, Output, read_manifest, r
 from nextscale.jobs.curate.catalogue import set_column
 from nextscale.jobs.curate.corrections.log import Target
 from nextscale.jobs.ingest.sources.shards import publish_shards, read_shards
-from nextscale.pipelines.workspace.drafting import begin
+from nextscale.pipelines.workspace.data.matched_corrections import MatchedCorrections
 from nextscale.pipelines.workspace.home import resume
-from nextscale.pipelines.workspace.matched_corrections import MatchedCorrections
-from nextscale.pipelines.workspace.retrain import archive_recipe
+from nextscale.pipelines.workspace.models.retrain import archive_recipe
+from nextscale.pipelines.workspace.recipes.drafting import begin
 
 SHARD, DROP, PACK_DOCUMENTS = 10_000, 500_000, 20
 TRAINING, PACKS = "training/finetune", "packs/finetune"

@@ -43,7 +43,7 @@ def _plan_continuation(home: str) -> object:
     """Do everything that `nextscale continue` does before it starts the training."""
     from nextscale.pipelines.api.build import SharedData
     from nextscale.pipelines.api.continuation import _fit_to_data
-    from nextscale.pipelines.workspace.resolve import find_stored
+    from nextscale.pipelines.workspace.models.resolve import find_stored
 
     with redirect_stderr(io.StringIO()) as printed:
         _fit_to_data(find_stored(None, home, None), 10, SharedData())
@@ -56,7 +56,7 @@ def _show_gallery(home: str) -> object:
 
     from nextscale.pipelines.pages.app import create_app, open_site
     from nextscale.pipelines.workspace.home import resume
-    from nextscale.pipelines.workspace.resolve import find_stored
+    from nextscale.pipelines.workspace.models.resolve import find_stored
 
     url = f"/data/t2i/captioned?model={find_stored(None, home, None).name}"
     with resume(home).open_instance() as instance, open_site(home, instance) as site:

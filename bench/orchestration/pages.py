@@ -49,9 +49,9 @@ from nextscale.infra.outputs.document import format_id
 from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, read_manifest, read_table
 from nextscale.jobs.curate.corrections.log import Target
 from nextscale.pipelines.cli.up import LOOPBACK, next_free
-from nextscale.pipelines.workspace.drafting import begin
-from nextscale.pipelines.workspace.embeddings import _locate_cache
+from nextscale.pipelines.workspace.data.embeddings import _locate_cache
 from nextscale.pipelines.workspace.home import resume, was_begun
+from nextscale.pipelines.workspace.recipes.drafting import begin
 
 ROOT = Path(__file__).parents[2]
 SHARD, DROP_SHARDS, REPEATS = 500, 64, 8

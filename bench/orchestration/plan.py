@@ -29,7 +29,7 @@ from nextscale.jobs.plan.estimate.rates import RATES, Rate, Rates
 from nextscale.jobs.plan.estimate.sources import survey
 from nextscale.jobs.plan.estimate.work import Work
 from nextscale.pipelines.cli.plan import recipe_work
-from nextscale.pipelines.workspace.drafting import draft
+from nextscale.pipelines.workspace.recipes.drafting import draft
 
 STAGE = "level: demo, steps: 1, learning_rate: 1e-5, packing: {max_tokens: 320}"
 SHORT = [

@@ -55,8 +55,8 @@ from nextscale.pipelines.cli.plan import plan
 from nextscale.pipelines.cli.status import status
 from nextscale.pipelines.cli.up import LOOPBACK, next_free
 from nextscale.pipelines.pages.app import create_app, open_site
-from nextscale.pipelines.workspace.drafting import begin
 from nextscale.pipelines.workspace.home import resume
+from nextscale.pipelines.workspace.recipes.drafting import begin
 
 TOKENS = "tokens/t2i"
 PER_SHARD = {"t2i/scored": "scores.parquet", "t2i/captioned": "tar", TOKENS: "parquet"}

@@ -35,7 +35,7 @@ from nextscale.assets.execution.pools import CORES
 from nextscale.assets.execution.runs import LOCATION
 from nextscale.jobs.ingest.sources.discover import discover
 from nextscale.pipelines.cli.up import LOOPBACK, next_free
-from nextscale.pipelines.workspace.drafting import begin
+from nextscale.pipelines.workspace.recipes.drafting import begin
 
 LAUNCH = """mutation { launchPartitionBackfill(backfillParams: {
   assetSelection: [{path: ["t2i", "scored"]}], allPartitions: true }) {

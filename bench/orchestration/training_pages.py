@@ -37,7 +37,7 @@ from nextscale.infra.outputs.manifest import MANIFEST, Output, read_manifest
 from nextscale.jobs.train.so_far import METRICS
 from nextscale.pipelines.cli.up import LOOPBACK, next_free
 from nextscale.pipelines.workspace.home import Workspace, resume, was_begun
-from nextscale.pipelines.workspace.labels import change_label
+from nextscale.pipelines.workspace.models.labels import change_label
 
 TRAININGS, STEPS, TABLES, REPEATS = 200, 100_000, 10, 5
 SETTINGS = {

@@ -34,7 +34,7 @@ from nextscale.jobs.common.media.tensors import to_tensor
 from nextscale.jobs.evaluate.judges import EncoderJudge, load_judge
 from nextscale.jobs.evaluate.scores import nearest_neighbours, prompt_agreement
 from nextscale.jobs.generate.generator import Generator
-from nextscale.pipelines.workspace.trained import find_trained
+from nextscale.pipelines.workspace.models.trained import find_trained
 
 JUDGE = "google/siglip-base-patch16-224"
 NAMES, SHEET, _COLUMNS = 100, 64, 16

@@ -17,11 +17,11 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.reporter import Reporter, SilentReporter
 from nextscale.jobs.common.fingerprints.places import as_compared
 from nextscale.jobs.common.recipe import Recipe
-from nextscale.pipelines.workspace.drafting import adopt_recipe
-from nextscale.pipelines.workspace.experiments import mark_experiment
 from nextscale.pipelines.workspace.home import Workspace, resume, was_begun
-from nextscale.pipelines.workspace.recipe_changes import list_changes
-from nextscale.pipelines.workspace.stored_model import StoredModel
+from nextscale.pipelines.workspace.models.experiments import mark_experiment
+from nextscale.pipelines.workspace.models.stored_model import StoredModel
+from nextscale.pipelines.workspace.recipes.drafting import adopt_recipe
+from nextscale.pipelines.workspace.recipes.recipe_changes import list_changes
 
 
 def adopt_model(model: StoredModel) -> dict[str, Any]:

@@ -47,9 +47,9 @@ from nextscale.pipelines.api.launch_label import LaunchLabel
 from nextscale.pipelines.api.result_lines import done_line
 from nextscale.pipelines.api.suggested_commands import command
 from nextscale.pipelines.api.views import View, make_view
-from nextscale.pipelines.workspace.correction_warnings import read_correction_warnings
+from nextscale.pipelines.workspace.data.correction_warnings import read_correction_warnings
 from nextscale.pipelines.workspace.home import Workspace, resume
-from nextscale.pipelines.workspace.variants import Run, runs_of
+from nextscale.pipelines.workspace.recipes.variants import Run, runs_of
 
 Adoption = Literal["at_start", "on_success", "never"]
 

@@ -21,13 +21,11 @@ from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.infra.system.terminal_text import printable
 from nextscale.jobs.train.checkpoint_files import folder_of, read_receipt
 from nextscale.pipelines.api.build import RunResult, SharedData, build, build_experiment
-from nextscale.pipelines.workspace.data_differences import compare_data
-from nextscale.pipelines.workspace.drafting import adopt_recipe
-from nextscale.pipelines.workspace.fit import draft_with_fit
+from nextscale.pipelines.workspace.data.data_differences import compare_data
 from nextscale.pipelines.workspace.home import Workspace
-from nextscale.pipelines.workspace.model_data import find_packed_data
-from nextscale.pipelines.workspace.resolve import stored_models
-from nextscale.pipelines.workspace.retrain import (
+from nextscale.pipelines.workspace.models.model_data import find_packed_data
+from nextscale.pipelines.workspace.models.resolve import stored_models
+from nextscale.pipelines.workspace.models.retrain import (
     advise_new_training,
     archive_recipe,
     extend_stage,
@@ -35,8 +33,10 @@ from nextscale.pipelines.workspace.retrain import (
     prepare_continuation,
     selection_of,
 )
-from nextscale.pipelines.workspace.stored_model import StoredModel
-from nextscale.pipelines.workspace.variants import runs_of
+from nextscale.pipelines.workspace.models.stored_model import StoredModel
+from nextscale.pipelines.workspace.recipes.drafting import adopt_recipe
+from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
+from nextscale.pipelines.workspace.recipes.variants import runs_of
 
 
 def find_last_own_model(workspace: Workspace) -> StoredModel | None:

@@ -14,8 +14,8 @@ from nextscale.assets.planner.plan import StageResult
 from nextscale.infra.outputs.manifest import Output, read_manifest
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.pipelines.api.suggested_commands import command, shorten_path
-from nextscale.pipelines.workspace.fit_choice import count_images
 from nextscale.pipelines.workspace.home import Workspace
+from nextscale.pipelines.workspace.recipes.fit_choice import count_images
 from nextscale.pipelines.workspace.work_estimate import duration, estimate_seconds
 
 _LESSONS = {

@@ -14,7 +14,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.reporter import Reporter, SilentReporter
 from nextscale.infra.system.terminal_text import printable
 from nextscale.jobs.train.so_far import name_of
-from nextscale.pipelines.workspace.labels import Label, change_label, check_label, read_labels, run_of
+from nextscale.pipelines.workspace.models.labels import Label, change_label, check_label, read_labels, run_of
 
 
 @dataclass(frozen=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from typing import TYPE_CHECKING
 
-from nextscale.pipelines.workspace.resolve import find_model
+from nextscale.pipelines.workspace.models.resolve import find_model
 
 if TYPE_CHECKING:
     import torch

@@ -17,9 +17,9 @@ from typing import TYPE_CHECKING, Any, Literal, get_args
 from nextscale.infra.config.settings import resolve_home
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
-from nextscale.pipelines.workspace.drafting import shipped_recipes, start_draft
-from nextscale.pipelines.workspace.fit import draft_with_fit
 from nextscale.pipelines.workspace.home import Workspace, was_begun
+from nextscale.pipelines.workspace.recipes.drafting import shipped_recipes, start_draft
+from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 
 if TYPE_CHECKING:
     import dagster as dg
@@ -172,14 +172,14 @@ class Project:
         Args:
             key: a dotted key or section. If it is given, all of its values are returned, also the defaults.
         """
-        from nextscale.pipelines.workspace.recipe_report import explain_recipe
+        from nextscale.pipelines.workspace.recipes.recipe_report import explain_recipe
 
         report = explain_recipe(self.home, self._recipe, self._overrides, self._fit, self._unset, key)
         return [asdict(one) for one in report.values]
 
     def save_recipe(self, path: str | os.PathLike[str]) -> None:
         """Write a short recipe that builds the same outputs in a new home, as `nextscale recipe -o` does."""
-        from nextscale.pipelines.workspace.recipe_report import write_short_recipe
+        from nextscale.pipelines.workspace.recipes.recipe_report import write_short_recipe
 
         workspace = draft_with_fit(self.home, self._recipe, self._overrides, self._fit, unset=self._unset)
         write_short_recipe(workspace, Path(path))
@@ -192,14 +192,14 @@ class Project:
         """
         from nextscale.pipelines.api.adoption import adopt_model
         from nextscale.pipelines.api.host_process import protect_host_process
-        from nextscale.pipelines.workspace.resolve import find_stored
+        from nextscale.pipelines.workspace.models.resolve import find_stored
 
         with protect_host_process():
             return adopt_model(find_stored(model, self.home, None, finished=False))
 
     def compare(self, *models: str) -> dict[str, Any]:
         """Compare the named models, or else the recipe's variants, as `nextscale compare --json` does."""
-        from nextscale.pipelines.workspace.comparison import compare
+        from nextscale.pipelines.workspace.models.comparison import compare
 
         return compare(self._workspace(), models).as_json()
 
@@ -214,7 +214,7 @@ class Project:
             note: free text. An empty string removes it.
             pinned: whether `nextscale clean` must keep the model and its checkpoints.
         """
-        from nextscale.pipelines.workspace.resolve import find_stored
+        from nextscale.pipelines.workspace.models.resolve import find_stored
 
         return find_stored(model, self.home, None, finished=False).relabel(name, note, pinned).model_dump()
 
@@ -234,7 +234,7 @@ class Project:
             family: the family of the records.
             apply: whether to apply all pending corrections, including those from the web UI.
         """
-        from nextscale.pipelines.workspace import correction_tables, correction_warnings, corrections
+        from nextscale.pipelines.workspace.data import correction_tables, correction_warnings, corrections
 
         workspace = self._workspace()
         rows = (
@@ -298,7 +298,7 @@ class Project:
 
     def apply_corrections(self) -> None:
         """Apply all pending and undone corrections. The next `run` builds what they affect."""
-        from nextscale.pipelines.workspace.corrections import apply_corrections
+        from nextscale.pipelines.workspace.data.corrections import apply_corrections
 
         apply_corrections(self._workspace())
 

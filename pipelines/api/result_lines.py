@@ -43,7 +43,7 @@ def describe_training(folder: str, metadata: Mapping[str, Any]) -> str:
     For RL, the rewards are shown instead, because the policy loss is uninformative. `metadata` comes from the
     manifest in the training's `folder`.
     """
-    from nextscale.pipelines.workspace.series import with_end_values  # This import loads NumPy.
+    from nextscale.pipelines.workspace.models.series import with_end_values  # This import loads NumPy.
 
     metadata = with_end_values(folder, metadata)
     first, last = metadata["first"], metadata["last"]

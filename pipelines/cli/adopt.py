@@ -29,9 +29,9 @@ def adopt(
     from nextscale.pipelines.api.adoption import adopt_model
     from nextscale.pipelines.api.console import stdout_to_stderr
     from nextscale.pipelines.api.suggested_commands import command
-    from nextscale.pipelines.workspace.comparison import format_yaml
     from nextscale.pipelines.workspace.home import resume
-    from nextscale.pipelines.workspace.resolve import find_current_model, find_stored, stored_models
+    from nextscale.pipelines.workspace.models.comparison import format_yaml
+    from nextscale.pipelines.workspace.models.resolve import find_current_model, find_stored, stored_models
 
     stored = find_stored(model, home, None, finished=False)
     with stdout_to_stderr():

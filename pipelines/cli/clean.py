@@ -12,9 +12,9 @@ from nextscale.infra.errors import UserError
 from nextscale.pipelines.cli.options import HomeOption, ask_confirmation
 
 if TYPE_CHECKING:
-    from nextscale.pipelines.workspace.cleaning import CleaningPlan
+    from nextscale.pipelines.workspace.cleanup.cleaning import CleaningPlan
     from nextscale.pipelines.workspace.home import Workspace
-    from nextscale.pipelines.workspace.stored_model import StoredModel
+    from nextscale.pipelines.workspace.models.stored_model import StoredModel
 
 
 def clean(
@@ -76,8 +76,8 @@ def clean(
     - `nextscale clean --stale --checkpoints --compact`: free as much space as possible
     """
     from nextscale.assets.home.images import moving
-    from nextscale.pipelines.workspace import disk_usage
-    from nextscale.pipelines.workspace.cleaning import plan_cleaning
+    from nextscale.pipelines.workspace.cleanup import disk_usage
+    from nextscale.pipelines.workspace.cleanup.cleaning import plan_cleaning
     from nextscale.pipelines.workspace.home import resume
 
     workspace = resume(home)
@@ -116,7 +116,7 @@ def clean(
 def _trim_history(workspace: Workspace) -> None:
     from sqlalchemy.exc import OperationalError
 
-    from nextscale.pipelines.workspace.dagster_history import trim_history
+    from nextscale.pipelines.workspace.cleanup.dagster_history import trim_history
 
     try:
         with workspace.open_instance() as instance:
@@ -129,7 +129,7 @@ def _trim_history(workspace: Workspace) -> None:
 
 
 def _choose_models(workspace: Workspace, names: Sequence[str]) -> list[StoredModel]:
-    from nextscale.pipelines.workspace.resolve import choose_model
+    from nextscale.pipelines.workspace.models.resolve import choose_model
 
     named = [choose_model(workspace, name, None, finished=False) for name in names]
     if whole := next((one for one in named if one.step), None):
@@ -143,7 +143,7 @@ def _choose_models(workspace: Workspace, names: Sequence[str]) -> list[StoredMod
 
 def _pin_best(home: str, models: Sequence[StoredModel], folders: Collection[str]) -> None:
     """Pin the stale models that are kept as the best, but will not count as best without their rivals."""
-    from nextscale.pipelines.workspace.experiments import find_winners
+    from nextscale.pipelines.workspace.models.experiments import find_winners
 
     staying = [one for one in models if one.place.folder not in folders]
     alone = find_winners(home, models) - find_winners(home, staying)
@@ -157,7 +157,7 @@ def _show(home: str, plan: CleaningPlan) -> None:
     from rich.markup import escape
 
     from nextscale.pipelines.api.console import make_console, start_table
-    from nextscale.pipelines.workspace.experiments import find_winners
+    from nextscale.pipelines.workspace.models.experiments import find_winners
 
     models, usage, folders, images = plan.models, plan.usage, plan.folders, plan.images
     table = start_table(("output", "state"), ("size", "in checkpoints", "to remove"))

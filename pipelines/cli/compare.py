@@ -11,7 +11,7 @@ import typer
 from nextscale.pipelines.cli.options import HomeOption, JsonOption
 
 if TYPE_CHECKING:
-    from nextscale.pipelines.workspace.comparison import Comparison
+    from nextscale.pipelines.workspace.models.comparison import Comparison
 
 
 def compare(
@@ -38,8 +38,8 @@ def compare(
     - `nextscale compare --json`: also print each seed's value, and the names of the models
     """
     from nextscale.pipelines.api.suggested_commands import command
-    from nextscale.pipelines.workspace import comparison
     from nextscale.pipelines.workspace.home import resume
+    from nextscale.pipelines.workspace.models import comparison
 
     workspace = resume(home)
     found = comparison.compare(workspace, models or ())

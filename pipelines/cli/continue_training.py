@@ -45,7 +45,7 @@ def continue_training(
     from nextscale.pipelines.api.continuation import continue_model, find_last_own_model
     from nextscale.pipelines.cli.summary import print_summary
     from nextscale.pipelines.workspace.home import resume
-    from nextscale.pipelines.workspace.resolve import find_stored
+    from nextscale.pipelines.workspace.models.resolve import find_stored
 
     began = time.monotonic()
     stored = None if model or stage else find_last_own_model(resume(home))

@@ -58,8 +58,8 @@ def correct(
     - `nextscale correct --replace cat kitten --whole-words --where topic=pets --dry-run`
     """
     from nextscale.assets.home.corrections import undo_action
-    from nextscale.pipelines.workspace import corrections
-    from nextscale.pipelines.workspace.correction_tables import import_corrections, read_correction_table
+    from nextscale.pipelines.workspace.data import corrections
+    from nextscale.pipelines.workspace.data.correction_tables import import_corrections, read_correction_table
     from nextscale.pipelines.workspace.home import resume
 
     if not replace and (whole_words or where or dry_run):
@@ -104,7 +104,7 @@ def _replace_text(
 
 def _print_corrections(workspace: Workspace) -> None:
     from nextscale.assets.home.corrections import read_corrections
-    from nextscale.pipelines.workspace.correction_warnings import read_correction_warnings
+    from nextscale.pipelines.workspace.data.correction_warnings import read_correction_warnings
 
     log = read_corrections(workspace.home)
     for action in log.history:

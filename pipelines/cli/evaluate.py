@@ -38,8 +38,8 @@ def evaluate(
     from nextscale.infra.outputs.manifest import read_manifest
     from nextscale.pipelines.api.views import make_view
     from nextscale.pipelines.cli.metrics_table import print_metrics, read_metrics
-    from nextscale.pipelines.workspace.evaluate_model import evaluate_model
-    from nextscale.pipelines.workspace.resolve import find_stored
+    from nextscale.pipelines.workspace.models.evaluate_model import evaluate_model
+    from nextscale.pipelines.workspace.models.resolve import find_stored
 
     stored = find_stored(model, home, stage, step)
     results = []

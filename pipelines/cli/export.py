@@ -18,7 +18,7 @@ from nextscale.pipelines.cli.options import HomeOption
 from nextscale.pipelines.cli.output_file import UNFINISHED, require_new_folder
 
 if TYPE_CHECKING:
-    from nextscale.pipelines.workspace.stored_model import StoredModel
+    from nextscale.pipelines.workspace.models.stored_model import StoredModel
 
 
 def export(
@@ -79,7 +79,7 @@ def export(
             shutil.copytree(shipped_models()[model], unfinished, copy_function=shutil.copyfile)
         print(out)
         return
-    from nextscale.pipelines.workspace.resolve import find_stored
+    from nextscale.pipelines.workspace.models.resolve import find_stored
 
     _write(out, find_stored(model, home, stage, step), lora, base)
     print(out)
@@ -94,7 +94,7 @@ def _write(out: Path, stored: StoredModel, lora: bool, base: str | None) -> None
     from nextscale.jobs.evaluate.model_card import model_card
     from nextscale.jobs.pack.data_cards.markdown import as_markdown
     from nextscale.pipelines.cli.export_contents import base_of, build_card_recipe, factors_of
-    from nextscale.pipelines.workspace.data_cards import cards_of
+    from nextscale.pipelines.workspace.models.data_cards import cards_of
 
     factors, base = (factors_of(stored), base_of(stored, base)) if lora else ([], None)
     parts, settings, recipe = stored.parts, stored.settings, build_card_recipe(stored)

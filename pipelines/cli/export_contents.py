@@ -9,7 +9,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.manifest import find_manifest
 from nextscale.jobs.common.recipe import Recipe
-from nextscale.pipelines.workspace.stored_model import StoredModel
+from nextscale.pipelines.workspace.models.stored_model import StoredModel
 
 if TYPE_CHECKING:
     from torch import Tensor

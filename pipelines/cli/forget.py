@@ -87,7 +87,7 @@ def forget(
     from nextscale.assets.lineage.forget import find_copies, plan_forgetting, to_forget
     from nextscale.assets.lineage.stale_outputs import home_with_stale_outputs
     from nextscale.jobs.curate.pictures.stored_copies import find_altered_copies
-    from nextscale.pipelines.workspace.disk_usage import require_idle
+    from nextscale.pipelines.workspace.cleanup.disk_usage import require_idle
     from nextscale.pipelines.workspace.home import resume
 
     workspace = resume(home)
@@ -133,7 +133,7 @@ def _forget(
     from nextscale.assets.lineage.purge import remove_unfinished
     from nextscale.assets.planner.plan import materialize_stale
     from nextscale.pipelines.api.views import make_view
-    from nextscale.pipelines.workspace.purge import purge_home
+    from nextscale.pipelines.workspace.cleanup.purge import purge_home
 
     workspace.remember_outputs()
     done = Done(add_forgotten(workspace.home, entries))
@@ -180,7 +180,7 @@ def _require_packed(done: Done) -> None:
 
 def _print_reads(plan: RecordTrace, home: str) -> None:
     """Print how often each model read each document that is in its packs."""
-    from nextscale.pipelines.workspace.labels import get_title, read_labels
+    from nextscale.pipelines.workspace.models.labels import get_title, read_labels
 
     labels = read_labels(home)
     lines = (

@@ -39,7 +39,7 @@ def label(
     - `nextscale generate "a red heart" --model low-rate@best`
     - `nextscale label low-rate --unpin`
     """
-    from nextscale.pipelines.workspace.resolve import find_stored
+    from nextscale.pipelines.workspace.models.resolve import find_stored
 
     stored = find_stored(model, home, None, finished=False)
     found = stored.relabel(name, note, pin)

@@ -26,7 +26,7 @@ from nextscale.assets.lineage.trace import (
 )
 from nextscale.infra.outputs.catalogue import BASE_FIELDS
 from nextscale.pipelines.api.console import title
-from nextscale.pipelines.workspace.labels import Label, get_title
+from nextscale.pipelines.workspace.models.labels import Label, get_title
 
 WORDS = ("shard", "url", "topic", "task", "subset", "maker", "subject", "subject_type", "width", "height")
 """The catalogue columns that a lineage tree shows in addition to all floating-point columns."""

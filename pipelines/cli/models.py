@@ -11,7 +11,7 @@ from nextscale.jobs.common.fingerprints.shipped_models import shipped_models
 from nextscale.pipelines.cli.options import HomeOption, JsonOption
 
 if TYPE_CHECKING:
-    from nextscale.pipelines.workspace.stored_model import StoredModel
+    from nextscale.pipelines.workspace.models.stored_model import StoredModel
 
 
 def models(home: HomeOption = None, as_json: JsonOption = False) -> None:
@@ -36,8 +36,8 @@ def models(home: HomeOption = None, as_json: JsonOption = False) -> None:
 
     from nextscale.pipelines.api.console import make_console, start_table
     from nextscale.pipelines.workspace.home import resume, was_begun
-    from nextscale.pipelines.workspace.ranking import find_best
-    from nextscale.pipelines.workspace.resolve import find_current_model, stored_models
+    from nextscale.pipelines.workspace.models.ranking import find_best
+    from nextscale.pipelines.workspace.models.resolve import find_current_model, stored_models
 
     shipped = f"shipped with nextscale: {', '.join(shipped_models())}"
     if home is None and not as_json and not was_begun(home):

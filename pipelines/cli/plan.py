@@ -187,8 +187,8 @@ def _draft_workspace(
     `has_gpu` is whether the planned machine has a GPU, or None to plan for the machines that will run the
     recipe. `gpus` is the number of its GPUs.
     """
-    from nextscale.pipelines.workspace.drafting import start_draft
-    from nextscale.pipelines.workspace.fit import draft_with_fit
+    from nextscale.pipelines.workspace.recipes.drafting import start_draft
+    from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 
     read = partial(draft_with_fit, home, recipe, asked=fit, has_gpu=has_gpu, gpus=gpus, explains=True)
     workspace, warnings = read(settings), []
@@ -228,7 +228,7 @@ def _missing_example_folder(name: str | None, recipe: Recipe) -> str | None:
     """
     from nextscale.infra.config import safe_yaml
     from nextscale.jobs.common.recipe.merge import get_value
-    from nextscale.pipelines.workspace.drafting import SHIPPED
+    from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 
     folder = getattr(recipe.sources.t2i, "uri", None)
     if not (folder and name) or BASE_FAMILY in recipe.expected or os.path.exists(folder):
@@ -249,7 +249,7 @@ def _estimate_runs(
         return []
     from nextscale.jobs.common.fingerprints.pins import apply_pins
     from nextscale.jobs.plan.estimate.hours import estimate
-    from nextscale.pipelines.workspace.variants import own_assets, runs_of
+    from nextscale.pipelines.workspace.recipes.variants import own_assets, runs_of
 
     runs = runs_of(workspace.recipe, workspace.home)
     by_variant, found = {runs[0].variant: rows}, []

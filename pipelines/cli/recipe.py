@@ -56,7 +56,7 @@ def recipe(
     - `nextscale recipe -o mine.yaml`
     """
     from nextscale.infra.errors import UserError
-    from nextscale.pipelines.workspace.recipe_report import explain_recipe, write_short_recipe
+    from nextscale.pipelines.workspace.recipes.recipe_report import explain_recipe, write_short_recipe
 
     if out and key:
         raise UserError("writes the whole recipe", "--out", f"Leave out {key}")

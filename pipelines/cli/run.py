@@ -31,7 +31,7 @@ if TYPE_CHECKING:
     from nextscale.assets.planner.plan import StageResult
     from nextscale.jobs.common.recipe import Recipe
     from nextscale.pipelines.api.build import RunResult
-    from nextscale.pipelines.workspace.comparison import Comparison
+    from nextscale.pipelines.workspace.models.comparison import Comparison
 
 EVALUATION, TRAINING = "evaluation/", "training/"
 
@@ -241,8 +241,8 @@ def _print_everything(made: RunResult) -> None:
 
 
 def _build_comparison(made: RunResult) -> Comparison:
-    from nextscale.pipelines.workspace.comparison import compare
     from nextscale.pipelines.workspace.home import Workspace
+    from nextscale.pipelines.workspace.models.comparison import compare
 
     return compare(Workspace(made.home, made.recipe))
 
@@ -265,7 +265,7 @@ def _print_losses(results: Sequence[StageResult]) -> None:
     from nextscale.infra.outputs.manifest import read_manifest
     from nextscale.jobs.reinforce.settings import NAME as RL
     from nextscale.pipelines.api.console import make_console, start_table
-    from nextscale.pipelines.workspace.series import with_end_values
+    from nextscale.pipelines.workspace.models.series import with_end_values
 
     table = start_table(("nats per token, from first to last steps",), tuple(LOSSES))
     for asset, folder in {one.asset: one.folder for one in results if one.asset.startswith(TRAINING)}.items():

@@ -32,9 +32,9 @@ from nextscale.jobs.ingest.sources.places import roots
 from nextscale.jobs.ingest.sources.settings import Mix, Source
 from nextscale.pipelines.api.console import PLAIN_WIDTH
 from nextscale.pipelines.api.suggested_commands import command, shorten_path
-from nextscale.pipelines.workspace.drafting import open_layers, shipped_recipes, start_draft
-from nextscale.pipelines.workspace.fit_finetune import has_placeholder
 from nextscale.pipelines.workspace.home import Workspace, _find_stored
+from nextscale.pipelines.workspace.recipes.drafting import open_layers, shipped_recipes, start_draft
+from nextscale.pipelines.workspace.recipes.fit_finetune import has_placeholder
 
 if TYPE_CHECKING:
     from nextscale.jobs.ingest.sources.survey.collection import Collection

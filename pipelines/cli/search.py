@@ -40,7 +40,7 @@ def search(
     """
     from nextscale.pipelines.api.views import make_view
     from nextscale.pipelines.datasets.queries import search_images
-    from nextscale.pipelines.workspace.embeddings import compute_embeddings, list_embeddings
+    from nextscale.pipelines.workspace.data.embeddings import compute_embeddings, list_embeddings
     from nextscale.pipelines.workspace.home import resume
 
     workspace, filters = resume(home), parse_where(where)

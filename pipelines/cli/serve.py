@@ -59,7 +59,7 @@ def serve(
     cluster at `$RAY_ADDRESS`. Stop it with Ctrl-C.
     """
     from nextscale.jobs.generate.serve.settings import Serving
-    from nextscale.pipelines.workspace.resolve import find_model, other_shipped
+    from nextscale.pipelines.workspace.models.resolve import find_model, other_shipped
 
     require_free(port)
     token = share_token() if share else None

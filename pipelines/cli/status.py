@@ -49,7 +49,7 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
     from nextscale.jobs.ingest.sources.discover import inventories
     from nextscale.pipelines.api.announcements import describe_training_caveats, explain_stale_outputs
     from nextscale.pipelines.cli.metrics_table import print_metrics, read_metrics
-    from nextscale.pipelines.workspace.correction_warnings import read_correction_warnings
+    from nextscale.pipelines.workspace.data.correction_warnings import read_correction_warnings
     from nextscale.pipelines.workspace.home import resume
     from nextscale.pipelines.workspace.running import mark_running
     from nextscale.pipelines.workspace.source_changes import read_current_statuses
@@ -150,7 +150,7 @@ def _runs(workspace: Workspace) -> list[dict[str, Any]]:
     if not workspace.recipe.has_several_runs:
         return []
     from nextscale.assets.graph import job_assets
-    from nextscale.pipelines.workspace.variants import runs_of
+    from nextscale.pipelines.workspace.recipes.variants import runs_of
 
     found = []
     for run in runs_of(workspace.recipe, workspace.home):

@@ -26,7 +26,7 @@ from nextscale.pipelines.cli.summary_held_out import (
 )
 from nextscale.pipelines.cli.summary_model import TrainingSummary, last_trained, tokenizer_lines
 from nextscale.pipelines.cli.summary_rewards import reward_lines
-from nextscale.pipelines.workspace.fit_finetune import has_placeholder
+from nextscale.pipelines.workspace.recipes.fit_finetune import has_placeholder
 
 if TYPE_CHECKING:
     from nextscale.assets.job_asset import JobAsset
@@ -155,8 +155,8 @@ def _list_images(trained: TrainingSummary, verbose: bool) -> Iterator[str]:
 def _print_variants(made: RunResult, stage: str) -> None:
     """Print a table with a row for each variant and the main metric of each asset of a training stage."""
     from nextscale.jobs.benchmarks.suite import OVERALL
-    from nextscale.pipelines.workspace.comparison import Metric, compare
     from nextscale.pipelines.workspace.home import Workspace
+    from nextscale.pipelines.workspace.models.comparison import Metric, compare
 
     found = compare(Workspace(made.home, made.recipe))
     main: dict[str, Metric] = {}

@@ -14,8 +14,8 @@ from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.tally import Tally
 from nextscale.infra.system.terminal_text import printable
 from nextscale.pipelines.api.console import COUNTS, make_console, start_table
-from nextscale.pipelines.workspace.fit_finetune import has_placeholder
-from nextscale.pipelines.workspace.flows import Flow, Origin, describe_forgotten, find_flows
+from nextscale.pipelines.workspace.data.flows import Flow, Origin, describe_forgotten, find_flows
+from nextscale.pipelines.workspace.recipes.fit_finetune import has_placeholder
 
 if TYPE_CHECKING:
     from nextscale.assets.job_asset import JobAsset

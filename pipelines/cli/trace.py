@@ -47,10 +47,10 @@ def trace(
     from nextscale.assets.lineage.forget import checkpoints_before
     from nextscale.pipelines.api.console import make_console
     from nextscale.pipelines.cli.lineage import to_json, to_trees
-    from nextscale.pipelines.workspace.correction_warnings import read_correction_warnings
+    from nextscale.pipelines.workspace.data.correction_warnings import read_correction_warnings
     from nextscale.pipelines.workspace.home import resume
-    from nextscale.pipelines.workspace.labels import read_labels
     from nextscale.pipelines.workspace.lineage import trace_lineage
+    from nextscale.pipelines.workspace.models.labels import read_labels
 
     workspace = resume(home)
     project = workspace.project()

@@ -180,8 +180,8 @@ def _environment(home: str, folder: Path, recipe: str | None, settings: list[str
     """Store the recipe in the home, and return the environment variables that make Dagster load it."""
     from nextscale.infra.config.settings import DAGSTER_VARIABLE, HOME_VARIABLE, RECIPE_VARIABLE
     from nextscale.infra.files import storage
-    from nextscale.pipelines.workspace.fit import draft_with_fit
     from nextscale.pipelines.workspace.home import CURRENT
+    from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 
     new = not storage.exists(storage.join(home, CURRENT))
     workspace = draft_with_fit(home, recipe or ("demo" if new else None), settings, explains=True)

@@ -12,8 +12,8 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.merge import flatten, is_within
 from nextscale.pipelines.compat.earlier_defaults import keep_earlier_defaults
-from nextscale.pipelines.workspace.recipe_changes import list_changes
-from nextscale.pipelines.workspace.recipe_draft import Draft
+from nextscale.pipelines.workspace.recipes.recipe_changes import list_changes
+from nextscale.pipelines.workspace.recipes.recipe_draft import Draft
 
 _MODEL = "model.preset model.pretrained"
 _KEYS_OF_WHOLE_FIT = (

@@ -9,7 +9,7 @@ from nextscale.assets.compat.text_tokenizers import was_trained
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.merge import get_value, make_settings
 from nextscale.pipelines.workspace.home import Workspace
-from nextscale.pipelines.workspace.recipe_draft import Draft
+from nextscale.pipelines.workspace.recipes.recipe_draft import Draft
 
 KEPT = "kept from an earlier run"
 """The origin of a value that a home has in place of the one in a recipe's file."""

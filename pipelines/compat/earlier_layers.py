@@ -25,7 +25,7 @@ from nextscale.jobs.common.recipe.merge import make_settings
 from nextscale.pipelines.compat.earlier_defaults import KEPT
 from nextscale.pipelines.compat.shipped_recipes import EARLIER_RECIPES, read_earlier_recipe
 from nextscale.pipelines.workspace.home import Workspace
-from nextscale.pipelines.workspace.recipe_draft import Draft
+from nextscale.pipelines.workspace.recipes.recipe_draft import Draft
 
 _FIT_FILES = {"folder": "recipes/fit.json", "photos": "recipes/fit-photos.json"}
 _UNFITTED = Fit(pixels=None, reason="this home began without a fit")

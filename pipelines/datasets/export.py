@@ -26,9 +26,9 @@ from nextscale.jobs.pack.data_cards.markdown import render_dataset_readme
 from nextscale.pipelines.datasets.choices import Choices, list_exported_assets
 from nextscale.pipelines.datasets.records import Records
 from nextscale.pipelines.datasets.writers import DATA, IMAGES, METADATA, WRITERS
-from nextscale.pipelines.workspace.correction_warnings import read_correction_warnings
-from nextscale.pipelines.workspace.fit_finetune import has_placeholder
+from nextscale.pipelines.workspace.data.correction_warnings import read_correction_warnings
 from nextscale.pipelines.workspace.home import Workspace
+from nextscale.pipelines.workspace.recipes.fit_finetune import has_placeholder
 
 _CARD = "README.md"
 _EVERYTHING = Choices()

@@ -10,7 +10,7 @@ from nextscale.pipelines.api.views import make_view
 from nextscale.pipelines.pages.data.data_filters import parse_number
 from nextscale.pipelines.pages.data.gallery_view import open_view
 from nextscale.pipelines.pages.data.record_texts import Replacement, build_targets
-from nextscale.pipelines.workspace.embeddings import compute_embeddings, list_embeddings, rank_images
+from nextscale.pipelines.workspace.data.embeddings import compute_embeddings, list_embeddings, rank_images
 from nextscale.pipelines.workspace.home import Workspace
 
 

@@ -24,8 +24,8 @@ from nextscale.pipelines.pages.common.snapshot import Home
 from nextscale.pipelines.pages.data.catalogues import Catalogues
 from nextscale.pipelines.pages.data.recounts import Recounts
 from nextscale.pipelines.pages.navigation import build_navigation
-from nextscale.pipelines.workspace.comparison import format_yaml
-from nextscale.pipelines.workspace.series import FINAL_VALUES
+from nextscale.pipelines.workspace.models.comparison import format_yaml
+from nextscale.pipelines.workspace.models.series import FINAL_VALUES
 
 DAGSTER = "/dagster"
 

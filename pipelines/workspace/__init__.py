@@ -1,8 +1,8 @@
 """Open a home for the command line, the Python API and the web UI, and find its recipe and its models.
 
 Read `home.py` first: its `Workspace` pairs a home with a recipe, and most functions here take one.
-`fit.py` reads the recipe that a command should use, from the layers that `drafting.py` collects and
-`recipe_draft.py` resolves. `resolve.py` finds the model that a name refers to.
+`recipes/` resolves the recipe that a command uses, `data/` works with the curated data, and `models/` with
+the trained models. `cleanup/` removes outputs.
 
 The package uses these terms:
 
@@ -13,9 +13,9 @@ The package uses these terms:
 - A *fit* is the layer that adapts a recipe to the user's images and machines, as its section `fit` asks.
 - An *experiment* is a run whose settings the home does not store, unless the user *adopts* them.
 - A *variant* is an ablation: a named set of overrides in a recipe. The *baseline* is the recipe without them,
-  and a *run* is the baseline or a variant with one seed (`variants.py`).
+  and a *run* is the baseline or a variant with one seed (`recipes/variants.py`).
 - A *stored model* is a transformer that was trained in the home, under the current recipe or an earlier one
-  (`stored_model.py`).
-- A *label* is the name, note and pin that a user has given to a stored model (`labels.py`).
+  (`models/stored_model.py`).
+- A *label* is the name, note and pin that a user has given to a stored model (`models/labels.py`).
 - A *place* is the location of one output: its asset, partition, folder and input folders.
 """

@@ -8,7 +8,7 @@ from nextscale.assets.lineage import trace as lineage
 from nextscale.assets.lineage.stale_outputs import home_with_stale_outputs, without_unused_stale_outputs
 from nextscale.infra.errors import UserError
 from nextscale.pipelines.workspace.home import Workspace
-from nextscale.pipelines.workspace.resolve import choose_model, is_stored_model
+from nextscale.pipelines.workspace.models.resolve import choose_model, is_stored_model
 
 
 def trace_lineage(workspace: Workspace, what: str) -> lineage.Trace:

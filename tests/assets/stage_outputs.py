@@ -7,7 +7,7 @@ from nextscale.assets.graph import job_assets
 from nextscale.infra.outputs.catalogue import BASE_FIELDS, CATALOGUE, count_rows
 from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.jobs.common.recipe import read_recipe
-from nextscale.pipelines.workspace.drafting import SHIPPED
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 
 
 def folder_recipe(*overrides):

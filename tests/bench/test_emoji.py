@@ -18,7 +18,7 @@ from nextscale.jobs.common.models.exported import unknown_words
 from nextscale.jobs.common.models.resolve import exported_with
 from nextscale.jobs.evaluate.model_card import model_card
 from nextscale.model.text import load_text_tokenizer
-from nextscale.pipelines.workspace.drafting import draft
+from nextscale.pipelines.workspace.recipes.drafting import draft
 
 
 @pytest.fixture(scope="module")

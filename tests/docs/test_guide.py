@@ -22,7 +22,7 @@ import nextscale
 from nextscale.infra.config.yaml_model import _models_in
 from nextscale.jobs.common.recipe import Recipe, read_recipe
 from nextscale.pipelines.cli.main import app
-from nextscale.pipelines.workspace.drafting import SHIPPED
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 
 COMMANDS = typer.main.get_command(app).commands
 PAGES = {page.name: page.read_text(encoding="utf-8") for page in sorted(GUIDE.glob("*.md"))}

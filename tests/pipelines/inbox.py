@@ -13,8 +13,8 @@ import pyarrow.parquet as pq
 from PIL import Image
 
 from nextscale.assets.home.project import Project
-from nextscale.pipelines.workspace.drafting import begin
 from nextscale.pipelines.workspace.home import Workspace
+from nextscale.pipelines.workspace.recipes.drafting import begin
 
 
 def encode_image(number: int) -> bytes:

@@ -22,7 +22,7 @@ from nextscale.jobs.curate.corrections.texts import finish_texts
 from nextscale.jobs.sample_data.scenes.sample import make_sample
 from nextscale.pipelines.cli.forget import forget
 from nextscale.pipelines.cli.main import app
-from nextscale.pipelines.workspace import correction_warnings
+from nextscale.pipelines.workspace.data import correction_warnings
 from nextscale.pipelines.workspace.home import resume
 
 LOOSE = {"min_side": 48, "min_entropy": 0, "min_sharpness": 0, "max_border": 1, "max_frame": 1}

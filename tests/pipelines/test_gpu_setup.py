@@ -26,8 +26,8 @@ from nextscale.infra.hardware.machines import Gpu, Machine
 from nextscale.infra.launching.launch import InProcessLauncher, RayJobsLauncher
 from nextscale.pipelines.api.build import build
 from nextscale.pipelines.cli.main import app
-from nextscale.pipelines.workspace.drafting import draft
-from nextscale.pipelines.workspace.fit import draft_with_fit
+from nextscale.pipelines.workspace.recipes.drafting import draft
+from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 
 CARD = Gpu(name="RTX 4090", gib=24, capability=(8, 9))
 PASCAL = Gpu(name="GTX 1080", gib=8, capability=(6, 1), has_kernels=False)

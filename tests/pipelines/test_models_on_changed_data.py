@@ -23,11 +23,11 @@ from nextscale.jobs.train.loader import PackOrder
 from nextscale.jobs.train.so_far import measurements
 from nextscale.pipelines.cli.continue_training import continue_training
 from nextscale.pipelines.cli.forget import forget
-from nextscale.pipelines.workspace.comparison import compare
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.lineage import trace_lineage
-from nextscale.pipelines.workspace.model_data import find_model_data
-from nextscale.pipelines.workspace.resolve import find_stored, stored_models
+from nextscale.pipelines.workspace.models.comparison import compare
+from nextscale.pipelines.workspace.models.model_data import find_model_data
+from nextscale.pipelines.workspace.models.resolve import find_stored, stored_models
 
 STAGE = {"workers": 1, "packs_per_step": 2, "warmup_steps": 1}
 PACKING = {"held_out": 0.3, "min_held_out": 6, "max_tokens": 300, "min_balance": 0}

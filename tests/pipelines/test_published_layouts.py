@@ -22,8 +22,8 @@ import nextscale
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.pack.inputs import _held_out_reasons
 from nextscale.pipelines.cli.inspect import inspect
-from nextscale.pipelines.workspace.drafting import begin
 from nextscale.pipelines.workspace.home import Workspace
+from nextscale.pipelines.workspace.recipes.drafting import begin
 
 M = Material()
 STAGES = ("edit/audited", "subject/confirmed", "understanding/dialogues", "video/interleaved")

@@ -26,7 +26,7 @@ from nextscale.jobs.common.formats.tar_reader import CuratedTar
 from nextscale.jobs.sample_data.scenes.sample import make_sample
 from nextscale.jobs.train.so_far import measurements
 from nextscale.pipelines.workspace.home import resume
-from nextscale.pipelines.workspace.resolve import find_stored
+from nextscale.pipelines.workspace.models.resolve import find_stored
 
 pytestmark = pytest.mark.usefixtures("ray_session")
 

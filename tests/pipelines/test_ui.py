@@ -30,8 +30,8 @@ from nextscale.assets.home.project import Project
 from nextscale.assets.planner.plan import materialize_stale
 from nextscale.jobs.common.encoders.int8 import probe_images
 from nextscale.jobs.sample_data.scenes.sample import make_sample
-from nextscale.pipelines.workspace.drafting import begin
 from nextscale.pipelines.workspace.home import resume
+from nextscale.pipelines.workspace.recipes.drafting import begin
 
 DROP = "t2i-0000"
 MARKUP = '"><img src=x onerror=alert(1)> & #50%'

@@ -18,7 +18,7 @@ from tests.published import SIGLIP
 from tests.waiting import child_process, wait_for_line
 
 from bench.data.hearts_data import write_hearts
-from nextscale.pipelines.workspace.drafting import begin
+from nextscale.pipelines.workspace.recipes.drafting import begin
 
 FIRST = "return document.querySelector('.tile > a')?.title"
 

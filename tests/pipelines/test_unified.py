@@ -30,7 +30,7 @@ from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.jobs.common.media.tensors import to_tensor
 from nextscale.pipelines.cli.main import main
 from nextscale.pipelines.pages.app import create_app, open_site
-from nextscale.pipelines.workspace.drafting import begin
+from nextscale.pipelines.workspace.recipes.drafting import begin
 
 pytestmark = pytest.mark.usefixtures("ray_session")
 

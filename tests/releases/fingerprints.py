@@ -16,7 +16,7 @@ from nextscale.assets.partitions import partition_keys
 from nextscale.infra.outputs.manifest import digest
 from nextscale.jobs.common.fingerprints.places import as_compared
 from nextscale.jobs.common.recipe import read_recipe
-from nextscale.pipelines.workspace.drafting import SHIPPED
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 
 
 def record(release):

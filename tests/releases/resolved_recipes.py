@@ -24,9 +24,9 @@ from nextscale.assets.home.history.recipes import archive, recipe_bytes
 from nextscale.infra.launching import cluster_survey
 from nextscale.infra.preflight import Cluster, Node
 from nextscale.model import hub
-from nextscale.pipelines.workspace.drafting import SHIPPED, begin
-from nextscale.pipelines.workspace.fit import draft_with_fit
 from nextscale.pipelines.workspace.home import Workspace
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED, begin
+from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 
 FOLDER = "<folder>"
 """What the record has in place of the path of the working directory."""

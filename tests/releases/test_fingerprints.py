@@ -26,7 +26,7 @@ from nextscale.jobs.common.recipe import read_recipe
 from nextscale.jobs.pack.settings import Packing
 from nextscale.jobs.train.settings import Stage
 from nextscale.pipelines.compat.shipped_recipes import _WATERMARKED
-from nextscale.pipelines.workspace.drafting import SHIPPED, draft
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED, draft
 
 HERE = Path(__file__).parent
 RECORDED = {release: json.loads(record(release).read_text()) for release in RELEASES}

@@ -48,9 +48,9 @@ from nextscale.jobs.pack import run as pack_job
 from nextscale.pipelines.pages.app import create_app, open_site
 from nextscale.pipelines.pages.training.launch_queue import LaunchQueue
 from nextscale.pipelines.pages.training.launch_request import prepare_command
-from nextscale.pipelines.workspace.drafting import begin, draft
 from nextscale.pipelines.workspace.home import resume
-from nextscale.pipelines.workspace.trained import find_trained
+from nextscale.pipelines.workspace.models.trained import find_trained
+from nextscale.pipelines.workspace.recipes.drafting import begin, draft
 
 LAST = ["training/pretrain", "evaluation/pretrain/fixed_prompts"]
 NOBODY = 65534

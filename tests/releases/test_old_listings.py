@@ -18,8 +18,8 @@ from nextscale.jobs.compat.earlier_listings import EarlierSetting, LimitedSettin
 from nextscale.jobs.ingest.sources import discover as discovery
 from nextscale.jobs.ingest.sources.discover import discover, raw_outputs
 from nextscale.jobs.ingest.sources.listings.changes import changes_of
-from nextscale.pipelines.workspace.drafting import begin
 from nextscale.pipelines.workspace.home import Workspace
+from nextscale.pipelines.workspace.recipes.drafting import begin
 
 TURNS = [{"from": "human", "value": "<image>\nWhat is it?"}, {"from": "gpt", "value": "A kite."}]
 PAIR = {"control/a.png": "A", "target/a.png": "B"}

@@ -17,7 +17,7 @@ from nextscale.jobs.common.recipe import Recipe, read_recipe
 from nextscale.jobs.pack.settings import Packing
 from nextscale.jobs.train.settings import Stage
 from nextscale.model.tokenizer.config import TokenizerConfig
-from nextscale.pipelines.workspace.drafting import SHIPPED
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 
 OLD = Path(__file__).with_name("recipes-0.1.0")
 UNSTATED = OLD / "everything.yaml"

@@ -23,7 +23,7 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.common.recipe import read_recipe
 from nextscale.jobs.common.recipe.merge import flatten, is_within
 from nextscale.pipelines.compat.shipped_recipes import EARLIER_RECIPES, read_earlier_recipe
-from nextscale.pipelines.workspace.drafting import SHIPPED, draft
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED, draft
 
 pytestmark = pytest.mark.integration
 

@@ -11,15 +11,15 @@ from nextscale.assets.home.locate import Place
 from nextscale.infra.errors import UserError
 from nextscale.pipelines.pages.common.snapshot import Home, Snapshot
 from nextscale.pipelines.workspace.home import Workspace
-from nextscale.pipelines.workspace.ranking import find_best
-from nextscale.pipelines.workspace.resolve import (
+from nextscale.pipelines.workspace.models.ranking import find_best
+from nextscale.pipelines.workspace.models.resolve import (
     choose_model,
     expand_name,
     is_stored_model,
     split_step,
     stored_models,
 )
-from nextscale.pipelines.workspace.stored_model import StoredModel
+from nextscale.pipelines.workspace.models.stored_model import StoredModel
 
 
 @dataclass(frozen=True)

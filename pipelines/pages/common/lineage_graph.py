@@ -21,8 +21,8 @@ from nextscale.pipelines.pages.common.model_snapshot import view_as_model
 from nextscale.pipelines.pages.common.snapshot import Snapshot
 from nextscale.pipelines.pages.site import link
 from nextscale.pipelines.pages.training.training_table import describe_base, find_base_folder
-from nextscale.pipelines.workspace.labels import Label, get_title
-from nextscale.pipelines.workspace.stored_model import StoredModel
+from nextscale.pipelines.workspace.models.labels import Label, get_title
+from nextscale.pipelines.workspace.models.stored_model import StoredModel
 
 _PACKS_SHOWN = 5
 _READS_SHOWN = 6

@@ -7,8 +7,8 @@ from dataclasses import replace
 from nextscale.infra.errors import UserError
 from nextscale.pipelines.pages.common.home_models import find_home_model, open_for_request
 from nextscale.pipelines.pages.common.snapshot import Made, Snapshot, Stage
-from nextscale.pipelines.workspace.model_data import PackedData, find_packed_data
-from nextscale.pipelines.workspace.stored_model import StoredModel
+from nextscale.pipelines.workspace.models.model_data import PackedData, find_packed_data
+from nextscale.pipelines.workspace.models.stored_model import StoredModel
 
 
 def find_phase(home: Snapshot, name: str) -> StoredModel:

@@ -33,8 +33,8 @@ from nextscale.jobs.common.fingerprints.pins import apply_pins
 from nextscale.jobs.ingest.sources.discover import inventories
 from nextscale.jobs.ingest.sources.survey.inventory import Summary
 from nextscale.jobs.plan.estimate.settings import Records
-from nextscale.pipelines.workspace.comparison import Comparison, compare
 from nextscale.pipelines.workspace.home import CURRENT, Workspace, resume
+from nextscale.pipelines.workspace.models.comparison import Comparison, compare
 
 MOST_RECORDS = 2_000_000
 """The maximum number of records that a page reads from a stage. Drops beyond this limit are left out."""

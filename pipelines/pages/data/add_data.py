@@ -22,8 +22,8 @@ from nextscale.infra.errors import UserError
 from nextscale.pipelines.pages.common.snapshot import Snapshot
 from nextscale.pipelines.pages.site import Here, Site, link
 from nextscale.pipelines.pages.training.launch_request import LaunchRequest
-from nextscale.pipelines.workspace.fit import draft_with_fit
 from nextscale.pipelines.workspace.home import Workspace, resume
+from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 from nextscale.pipelines.workspace.work_estimate import duration, estimate_seconds
 
 if TYPE_CHECKING:

@@ -29,7 +29,7 @@ from nextscale.infra.outputs.document import format_id
 from nextscale.infra.outputs.manifest import MANIFEST, Output, digest, table_bytes
 from nextscale.jobs.curate.catalogue import EARLIER
 from nextscale.pipelines.pages.common.snapshot import Made
-from nextscale.pipelines.workspace.document_texts import read_document_texts
+from nextscale.pipelines.workspace.data.document_texts import read_document_texts
 
 FACETS = ("status", "reason", "topic", "subtopic", "task", "subset", "class", "correction")
 """The catalogue columns with few distinct values, by which users can filter a search."""

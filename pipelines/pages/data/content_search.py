@@ -18,7 +18,7 @@ import pyarrow.compute as pc
 
 from nextscale.pipelines.pages.common.snapshot import Made, Snapshot
 from nextscale.pipelines.pages.data.catalogues import Catalogues, Search
-from nextscale.pipelines.workspace.embeddings import Embeddings, Matrix, list_embeddings, rank_images
+from nextscale.pipelines.workspace.data.embeddings import Embeddings, Matrix, list_embeddings, rank_images
 
 DEFAULT_BEST = 600
 """The number of best matches that a search returns, unless it asks for another number."""

@@ -18,15 +18,15 @@ from nextscale.pipelines.pages.data.record_texts import Replacement, build_targe
 from nextscale.pipelines.pages.data.shown_corrections import read_log_or_empty
 from nextscale.pipelines.pages.site import Here, Site, link
 from nextscale.pipelines.pages.training.launch_request import LaunchRequest
-from nextscale.pipelines.workspace.corrections import (
+from nextscale.pipelines.workspace.data.corrections import (
     apply_corrections,
     explain_refusal,
     list_affected_assets,
     make_target,
     may_be_copy,
 )
+from nextscale.pipelines.workspace.data.matched_corrections import MatchedCorrections
 from nextscale.pipelines.workspace.home import Workspace, resume
-from nextscale.pipelines.workspace.matched_corrections import MatchedCorrections
 
 _ACTIONS_SHOWN, _NAMES_SHOWN, _CHANGES_SHOWN = 200, 3, 50
 

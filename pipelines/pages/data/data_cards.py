@@ -7,7 +7,7 @@ from markdown_it import MarkdownIt
 
 from nextscale.pipelines.pages.common.snapshot import MOST_RECORDS, Snapshot
 from nextscale.pipelines.pages.site import Here
-from nextscale.pipelines.workspace.data_cards import card_of
+from nextscale.pipelines.workspace.models.data_cards import card_of
 
 _MARKDOWN = MarkdownIt("commonmark", {"html": False}).enable("table").disable("image")
 

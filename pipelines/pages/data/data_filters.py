@@ -20,9 +20,9 @@ from nextscale.pipelines.pages.data.content_search import (
     Ranking,
     rank_records,
 )
-from nextscale.pipelines.workspace.matched_corrections import MatchedCorrections
-from nextscale.pipelines.workspace.model_data import PackedData, find_model_data
-from nextscale.pipelines.workspace.stored_model import StoredModel
+from nextscale.pipelines.workspace.data.matched_corrections import MatchedCorrections
+from nextscale.pipelines.workspace.models.model_data import PackedData, find_model_data
+from nextscale.pipelines.workspace.models.stored_model import StoredModel
 
 _NARROWING = ("drop", "words", "content", "source", "like", "score")
 _QUALIFIERS = {"score": ("low", "high"), "content": ("cutoff", "best"), "like": ("cutoff", "best")}

@@ -30,9 +30,9 @@ from nextscale.pipelines.pages.data.shown_corrections import read_log_or_empty
 from nextscale.pipelines.pages.data.viewer import describe_record
 from nextscale.pipelines.pages.site import Here, Site, link
 from nextscale.pipelines.pages.training.launch_request import LaunchRequest
-from nextscale.pipelines.workspace.labels import read_labels
 from nextscale.pipelines.workspace.lineage import trace_lineage
-from nextscale.pipelines.workspace.resolve import stored_models
+from nextscale.pipelines.workspace.models.labels import read_labels
+from nextscale.pipelines.workspace.models.resolve import stored_models
 from nextscale.pipelines.workspace.work_estimate import duration
 
 PAGE = 60

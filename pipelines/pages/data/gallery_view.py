@@ -23,8 +23,8 @@ from nextscale.infra.outputs.document import parse_id
 from nextscale.pipelines.pages.common.snapshot import Made, Snapshot, Stage
 from nextscale.pipelines.pages.data.catalogues import FACETS, Catalogues, Record, Search
 from nextscale.pipelines.pages.data.data_filters import SELECTING_FIELDS, Filters, read_filters
+from nextscale.pipelines.workspace.data.matched_corrections import MatchedCorrections
 from nextscale.pipelines.workspace.home import Workspace
-from nextscale.pipelines.workspace.matched_corrections import MatchedCorrections
 
 _PIECE = r"#\w+=\d+$"
 """The end of the name of a document that is one of several pieces of a record, as in `page.md#piece=2`."""

@@ -14,8 +14,8 @@ from nextscale.jobs.curate.corrections.log import Correction, Target
 from nextscale.pipelines.pages.common.snapshot import Snapshot
 from nextscale.pipelines.pages.data.catalogues import Catalogues, Record
 from nextscale.pipelines.pages.data.gallery_view import GalleryView
-from nextscale.pipelines.workspace.corrections import make_target
-from nextscale.pipelines.workspace.matched_corrections import MatchedCorrections
+from nextscale.pipelines.workspace.data.corrections import make_target
+from nextscale.pipelines.workspace.data.matched_corrections import MatchedCorrections
 
 
 @dataclass(frozen=True)

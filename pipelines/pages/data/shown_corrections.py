@@ -9,8 +9,8 @@ from nextscale.assets.home.corrections import read_corrections
 from nextscale.infra.errors import UserError
 from nextscale.jobs.curate.corrections.log import Action, Log
 from nextscale.pipelines.pages.site import Site
-from nextscale.pipelines.workspace.correction_warnings import list_warnings
-from nextscale.pipelines.workspace.matched_corrections import MatchedCorrections
+from nextscale.pipelines.workspace.data.correction_warnings import list_warnings
+from nextscale.pipelines.workspace.data.matched_corrections import MatchedCorrections
 
 
 class ShownCorrections(MatchedCorrections):

@@ -37,9 +37,9 @@ from nextscale.pipelines.pages.data.catalogues import Catalogues, Record
 from nextscale.pipelines.pages.data.pictures import cards
 from nextscale.pipelines.pages.settings.setting_edits import describe_conflict
 from nextscale.pipelines.pages.site import Here, Site, link
-from nextscale.pipelines.workspace.drafting import adopt_recipe
 from nextscale.pipelines.workspace.home import resume
-from nextscale.pipelines.workspace.recipe_changes import to_json
+from nextscale.pipelines.workspace.recipes.drafting import adopt_recipe
+from nextscale.pipelines.workspace.recipes.recipe_changes import to_json
 
 STOPS = 80
 """The approximate number of positions on a threshold's slider. The field beside it accepts any value."""

@@ -16,7 +16,7 @@ from nextscale.pipelines.pages.data.rejections import explain_rejection
 from nextscale.pipelines.pages.data.shown_corrections import read_log_or_empty
 from nextscale.pipelines.pages.data.viewer_media import choose_media
 from nextscale.pipelines.pages.site import Here, Site
-from nextscale.pipelines.workspace.corrections import explain_refusal
+from nextscale.pipelines.workspace.data.corrections import explain_refusal
 
 _HASHES = ("sample_id", "duplicate_of", "perceptual_hash")
 _LABELS = ("topic", "subtopic", "task", "subset", "class")

@@ -19,9 +19,9 @@ from nextscale.pipelines.pages.common.home_models import open_for_request
 from nextscale.pipelines.pages.common.snapshot import Home
 from nextscale.pipelines.pages.overview.overview_images import find_latest_samples
 from nextscale.pipelines.pages.site import Here
-from nextscale.pipelines.workspace.labels import Label, get_title, read_labels
-from nextscale.pipelines.workspace.resolve import find_current_model, find_model, stored_models
-from nextscale.pipelines.workspace.stored_model import StoredModel
+from nextscale.pipelines.workspace.models.labels import Label, get_title, read_labels
+from nextscale.pipelines.workspace.models.resolve import find_current_model, find_model, stored_models
+from nextscale.pipelines.workspace.models.stored_model import StoredModel
 
 if TYPE_CHECKING:
     from nextscale.jobs.generate.serve.engine import Engine

@@ -19,7 +19,7 @@ from nextscale.pipelines.pages.data.pictures import cards
 from nextscale.pipelines.pages.site import Here, Site, link
 from nextscale.pipelines.pages.training.training_page import read_fixed_samples
 from nextscale.pipelines.pages.training.watching import list_samples
-from nextscale.pipelines.workspace.labels import run_of
+from nextscale.pipelines.workspace.models.labels import run_of
 
 _RECORDS = 8
 """The number of records in a family's row."""

@@ -29,9 +29,9 @@ from nextscale.pipelines.pages.site import Here, Site, link
 from nextscale.pipelines.pages.training.charts import describe_training
 from nextscale.pipelines.pages.training.launch_request import LaunchRequest
 from nextscale.pipelines.pages.training.watching import TrainingSnapshot
-from nextscale.pipelines.workspace.flows import describe_forgotten, find_flows
-from nextscale.pipelines.workspace.labels import get_title, read_labels
-from nextscale.pipelines.workspace.series import with_end_values
+from nextscale.pipelines.workspace.data.flows import describe_forgotten, find_flows
+from nextscale.pipelines.workspace.models.labels import get_title, read_labels
+from nextscale.pipelines.workspace.models.series import with_end_values
 
 PARTS = ("Curation", "Tokens", "Training", "Benchmarks")
 

@@ -10,10 +10,10 @@ from fastapi.responses import RedirectResponse
 
 from nextscale.pipelines.pages.settings.setting_edits import describe_conflict
 from nextscale.pipelines.pages.site import Here
-from nextscale.pipelines.workspace.drafting import start_draft
-from nextscale.pipelines.workspace.fit import draft_with_fit
 from nextscale.pipelines.workspace.home import resume
-from nextscale.pipelines.workspace.recipe_report import explain_recipe, format_recipe_file
+from nextscale.pipelines.workspace.recipes.drafting import start_draft
+from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
+from nextscale.pipelines.workspace.recipes.recipe_report import explain_recipe, format_recipe_file
 
 routes = APIRouter()
 

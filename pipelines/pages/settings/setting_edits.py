@@ -14,11 +14,11 @@ from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.merge import Setting, get_value, is_within
 from nextscale.pipelines.pages.common.snapshot import Snapshot
 from nextscale.pipelines.pages.settings.setting_fields import list_fields
-from nextscale.pipelines.workspace.drafting import finish_draft, start_draft
-from nextscale.pipelines.workspace.fit import apply_fit
 from nextscale.pipelines.workspace.home import Workspace
-from nextscale.pipelines.workspace.recipe_draft import Draft
-from nextscale.pipelines.workspace.setting_notes import describe_settings
+from nextscale.pipelines.workspace.recipes.drafting import finish_draft, start_draft
+from nextscale.pipelines.workspace.recipes.fit import apply_fit
+from nextscale.pipelines.workspace.recipes.recipe_draft import Draft
+from nextscale.pipelines.workspace.recipes.setting_notes import describe_settings
 
 _ORIGIN = "the Settings page"
 _SHOWN = "was:"

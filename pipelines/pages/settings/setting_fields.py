@@ -20,7 +20,7 @@ from nextscale.infra.plugins.settings import Plugin, plugins_in
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.defaults import TAGS
 from nextscale.jobs.common.recipe.schema import _description
-from nextscale.pipelines.workspace.recipe_changes import has_dotted_entries, to_json
+from nextscale.pipelines.workspace.recipes.recipe_changes import has_dotted_entries, to_json
 
 _PLAIN_TEXTS = {
     "Recipe": ("name",),

@@ -15,9 +15,9 @@ from nextscale.pipelines.pages.settings.setting_edits import apply_edits, list_u
 from nextscale.pipelines.pages.settings.setting_fields import SettingField, list_fields
 from nextscale.pipelines.pages.site import Here, link
 from nextscale.pipelines.pages.training.launch import Fields
-from nextscale.pipelines.workspace.drafting import start_draft
 from nextscale.pipelines.workspace.home import resume
-from nextscale.pipelines.workspace.recipe_values import RecipeValue, list_values
+from nextscale.pipelines.workspace.recipes.drafting import start_draft
+from nextscale.pipelines.workspace.recipes.recipe_values import RecipeValue, list_values
 
 _COMMON = {
     r"curation\.(\w+)\.main_subject": ("Cropping", "Find each photo's subject"),

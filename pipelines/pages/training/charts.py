@@ -18,9 +18,15 @@ from fastapi import APIRouter, Query
 
 from nextscale.pipelines.pages.site import Here, link
 from nextscale.pipelines.pages.training.watching import Run, TrainingSnapshot, folder_of
-from nextscale.pipelines.workspace.comparison import CurveSource
-from nextscale.pipelines.workspace.labels import run_of
-from nextscale.pipelines.workspace.series import HELD_OUT_LOSS, LOSS, count_seconds, count_tokens, read_series
+from nextscale.pipelines.workspace.models.comparison import CurveSource
+from nextscale.pipelines.workspace.models.labels import run_of
+from nextscale.pipelines.workspace.models.series import (
+    HELD_OUT_LOSS,
+    LOSS,
+    count_seconds,
+    count_tokens,
+    read_series,
+)
 
 MAX_POINTS = 800
 """The maximum number of points that are sent for one curve."""

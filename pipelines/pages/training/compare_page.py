@@ -11,10 +11,10 @@ from nextscale.pipelines.pages.common.chart_lock import CHART_LOCK
 from nextscale.pipelines.pages.common.home_models import find_home_model, open_for_request
 from nextscale.pipelines.pages.site import Here, Site
 from nextscale.pipelines.pages.training.charts import describe_comparison
-from nextscale.pipelines.workspace.comparison import Comparison, compare
-from nextscale.pipelines.workspace.resolve import stored_models
-from nextscale.pipelines.workspace.run_metrics import Curve
-from nextscale.pipelines.workspace.series import read_series
+from nextscale.pipelines.workspace.models.comparison import Comparison, compare
+from nextscale.pipelines.workspace.models.resolve import stored_models
+from nextscale.pipelines.workspace.models.run_metrics import Curve
+from nextscale.pipelines.workspace.models.series import read_series
 
 _PROMPTS = 8
 

@@ -13,8 +13,8 @@ from nextscale.pipelines.pages.common.model_snapshot import view_as_model
 from nextscale.pipelines.pages.common.snapshot import Made, Snapshot
 from nextscale.pipelines.pages.data.pictures import SMALL, _member, _respond_with_jpeg
 from nextscale.pipelines.pages.site import Here, link
-from nextscale.pipelines.workspace.data_differences import Change, Difference, compare_data
-from nextscale.pipelines.workspace.model_data import find_packed_data
+from nextscale.pipelines.workspace.data.data_differences import Change, Difference, compare_data
+from nextscale.pipelines.workspace.models.model_data import find_packed_data
 
 _PAGE = 24
 _MAX_IMAGES = 4

@@ -26,11 +26,11 @@ from nextscale.pipelines.pages.data.thresholds import _form
 from nextscale.pipelines.pages.site import Here, link
 from nextscale.pipelines.pages.training.launch_form import read_sweep
 from nextscale.pipelines.pages.training.launch_request import Hyperparameters, LaunchRequest
-from nextscale.pipelines.workspace.comparison import Variant
-from nextscale.pipelines.workspace.experiments import is_experiment
 from nextscale.pipelines.workspace.home import Workspace, resume
-from nextscale.pipelines.workspace.retrain import archive_recipe, prepare_continuation, selection_of
-from nextscale.pipelines.workspace.variants import differences
+from nextscale.pipelines.workspace.models.comparison import Variant
+from nextscale.pipelines.workspace.models.experiments import is_experiment
+from nextscale.pipelines.workspace.models.retrain import archive_recipe, prepare_continuation, selection_of
+from nextscale.pipelines.workspace.recipes.variants import differences
 from nextscale.pipelines.workspace.work_estimate import duration, estimate_seconds
 
 Fields = Annotated[dict[str, str], Depends(_form)]

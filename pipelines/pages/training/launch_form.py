@@ -20,10 +20,10 @@ from nextscale.pipelines.pages.common.home_models import find_home_model, open_f
 from nextscale.pipelines.pages.common.snapshot import Snapshot
 from nextscale.pipelines.pages.training.launch_request import Hyperparameters
 from nextscale.pipelines.workspace.home import CURRENT, Workspace
-from nextscale.pipelines.workspace.labels import check_label
-from nextscale.pipelines.workspace.resolve import stored_models
-from nextscale.pipelines.workspace.retrain import overrides_of
-from nextscale.pipelines.workspace.variants import apply_changes
+from nextscale.pipelines.workspace.models.labels import check_label
+from nextscale.pipelines.workspace.models.resolve import stored_models
+from nextscale.pipelines.workspace.models.retrain import overrides_of
+from nextscale.pipelines.workspace.recipes.variants import apply_changes
 
 MAX_SWEEP = 50
 """The maximum number of trainings in one sweep."""

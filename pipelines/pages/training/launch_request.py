@@ -17,9 +17,9 @@ from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import format_id, parse_id
 from nextscale.jobs.train.so_far import training_of, weights_name
 from nextscale.pipelines.pages.common.home_models import find_home_model
-from nextscale.pipelines.workspace.comparison import format_yaml
 from nextscale.pipelines.workspace.home import Workspace, resume
-from nextscale.pipelines.workspace.retrain import overrides_of, selection_of
+from nextscale.pipelines.workspace.models.comparison import format_yaml
+from nextscale.pipelines.workspace.models.retrain import overrides_of, selection_of
 
 State = Literal["waiting", "running", "stopping", "interrupted", "failed"]
 

@@ -11,9 +11,9 @@ from nextscale.pipelines.pages.site import Here
 from nextscale.pipelines.pages.training.charts import describe_training
 from nextscale.pipelines.pages.training.training_table import build_rows
 from nextscale.pipelines.pages.training.watching import TrainingSnapshot
-from nextscale.pipelines.workspace.labels import read_labels
-from nextscale.pipelines.workspace.resolve import find_current_model, stored_models
-from nextscale.pipelines.workspace.series import HELD_OUT_LOSS, read_series
+from nextscale.pipelines.workspace.models.labels import read_labels
+from nextscale.pipelines.workspace.models.resolve import find_current_model, stored_models
+from nextscale.pipelines.workspace.models.series import HELD_OUT_LOSS, read_series
 
 routes = APIRouter()
 

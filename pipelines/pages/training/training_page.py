@@ -31,8 +31,8 @@ from nextscale.pipelines.pages.training.training_table import (
 )
 from nextscale.pipelines.pages.training.watching import TrainingSnapshot
 from nextscale.pipelines.workspace.home import resume
-from nextscale.pipelines.workspace.labels import get_title, read_labels
-from nextscale.pipelines.workspace.resolve import find_current_model, stored_models
+from nextscale.pipelines.workspace.models.labels import get_title, read_labels
+from nextscale.pipelines.workspace.models.resolve import find_current_model, stored_models
 
 PAGE = 24
 """The number of prompts on one page of the table of samples."""

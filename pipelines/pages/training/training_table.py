@@ -9,10 +9,10 @@ from typing import Any
 
 from nextscale.jobs.train.progress import read_standing
 from nextscale.jobs.train.so_far import training_of, weights_name
-from nextscale.pipelines.workspace.comparison import format_yaml
-from nextscale.pipelines.workspace.labels import Label, get_title, run_of
-from nextscale.pipelines.workspace.ranking import Losses, find_best, read_model_losses
-from nextscale.pipelines.workspace.stored_model import StoredModel
+from nextscale.pipelines.workspace.models.comparison import format_yaml
+from nextscale.pipelines.workspace.models.labels import Label, get_title, run_of
+from nextscale.pipelines.workspace.models.ranking import Losses, find_best, read_model_losses
+from nextscale.pipelines.workspace.models.stored_model import StoredModel
 
 MAX_COLUMNS = 5
 """The maximum number of settings that the table shows as columns."""

@@ -13,9 +13,9 @@ from nextscale.jobs.train.progress import CURVES, Standing, read_standing
 from nextscale.jobs.train.so_far import METRICS, sampled_steps, samples_at
 from nextscale.pipelines.pages.common.chart_lock import CHART_LOCK
 from nextscale.pipelines.pages.site import Here, link
-from nextscale.pipelines.workspace.labels import run_of
-from nextscale.pipelines.workspace.ranking import Losses, read_losses
-from nextscale.pipelines.workspace.series import HELD_OUT_LOSS, LOSS, read_series
+from nextscale.pipelines.workspace.models.labels import run_of
+from nextscale.pipelines.workspace.models.ranking import Losses, read_losses
+from nextscale.pipelines.workspace.models.series import HELD_OUT_LOSS, LOSS, read_series
 
 Run = Annotated[str, Query(pattern=r"^[^.].*/[0-9a-f]{16}$")]
 """A query parameter that identifies a training by its folder, relative to the home's `checkpoints/`."""

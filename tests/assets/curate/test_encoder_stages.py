@@ -7,7 +7,7 @@ from nextscale.assets.graph import job_assets
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import Manifest
 from nextscale.jobs.common.recipe import read_recipe
-from nextscale.pipelines.workspace.drafting import SHIPPED, begin, draft
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED, begin, draft
 
 SIGLIP = "siglip/768x12/16/224/32000"
 BY_PICTURE = "curation.t2i.topics.by=picture"

@@ -12,7 +12,7 @@ from made_videos import moving
 
 from nextscale.assets.planner.plan import materialize_stale
 from nextscale.jobs.common.media.videos import Frame, encode
-from nextscale.pipelines.workspace.drafting import begin
+from nextscale.pipelines.workspace.recipes.drafting import begin
 
 pytestmark = pytest.mark.chaos
 

@@ -20,7 +20,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.jobs.common.media.videos import Frame, encode
 from nextscale.jobs.curate.t2i.tar_offsets import documents_in
-from nextscale.pipelines.workspace.drafting import begin
+from nextscale.pipelines.workspace.recipes.drafting import begin
 
 pytestmark = pytest.mark.integration
 

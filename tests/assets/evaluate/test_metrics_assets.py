@@ -9,7 +9,7 @@ from nextscale.assets.execution.model_check import check_models_of
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
 from nextscale.jobs.common.recipe import Recipe, read_recipe
-from nextscale.pipelines.workspace.drafting import SHIPPED, begin, draft
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED, begin, draft
 
 TINY = str(Path(__file__).parents[2] / "pipelines/cli/tiny.yaml")
 OWN = "sources.t2i={uri: ./images}"

@@ -34,8 +34,8 @@ from nextscale.jobs.curate.documents import drawing_document
 from nextscale.jobs.curate.understanding.settings import WriteSettings
 from nextscale.jobs.curate.understanding.write import Writer
 from nextscale.pipelines.datasets.pipeline import pipeline_of
-from nextscale.pipelines.workspace.disk_usage import remove_outputs
-from nextscale.pipelines.workspace.image_usage import measure_images
+from nextscale.pipelines.workspace.cleanup.disk_usage import remove_outputs
+from nextscale.pipelines.workspace.cleanup.image_usage import measure_images
 
 FIRST, SECOND, THIRD = range(12), [0, 1, 2, 3, 4, 6, 11, 20], [0, 1, 2, 3, 6, 20, 21]
 

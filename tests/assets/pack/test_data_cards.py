@@ -27,8 +27,8 @@ from nextscale.jobs.common.models.load import load_text
 from nextscale.jobs.pack.data_cards.card import make_card, read_card
 from nextscale.jobs.pack.data_cards.markdown import as_markdown
 from nextscale.pipelines.pages.app import create_app, open_site
-from nextscale.pipelines.workspace.data_cards import card_of
-from nextscale.pipelines.workspace.drafting import begin
+from nextscale.pipelines.workspace.models.data_cards import card_of
+from nextscale.pipelines.workspace.recipes.drafting import begin
 
 MINE = """\
 import io, random

@@ -26,7 +26,7 @@ from nextscale.jobs.benchmarks.settings import Benchmark, LmmsEval
 from nextscale.jobs.common.recipe import read_recipe
 from nextscale.jobs.curate.pictures.looks import Looks
 from nextscale.jobs.curate.scores.builtin_settings import Overlap
-from nextscale.pipelines.workspace.drafting import SHIPPED
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 
 LONG = "An old lighthouse stands on a cliff while three gulls circle above the grey sea below"
 PROMPTS = PromptIndex(["a photo of a dog", LONG, "Yes", "一只橘色的猫坐在窗台上看雨", "", "..."], 8)

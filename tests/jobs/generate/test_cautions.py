@@ -11,7 +11,7 @@ from nextscale.jobs.common.encoders.int8 import probe_images
 from nextscale.jobs.common.media.images import decode
 from nextscale.jobs.generate.cautions import GarbledImage, check_prompt_words
 from nextscale.jobs.sample_data.scenes.sample import make_sample
-from nextscale.pipelines.workspace.trained import find_trained
+from nextscale.pipelines.workspace.models.trained import find_trained
 
 PHOTO = probe_images()[0]
 """Shades and colours that no scene has."""

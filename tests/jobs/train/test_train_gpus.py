@@ -25,7 +25,7 @@ from nextscale.jobs.train.world import ALONE, World
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.pipelines.project import load_recipe
-from nextscale.pipelines.workspace.drafting import SHIPPED
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 
 NAME = "pretrain_256"
 WORKERS = 8

@@ -25,7 +25,7 @@ from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.decoder import Decoder
 from nextscale.model.transformer.layout import ImagePart, TextPart, pack
 from nextscale.model.transformer.positions import rotations
-from nextscale.pipelines.workspace.drafting import SHIPPED
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 
 FOR_A_GPU = read_recipe(str(SHIPPED / "photos.yaml")).fit.rules["transformer"].values
 LENGTH = FOR_A_GPU["stages.pretrain.packing.max_tokens"]

@@ -13,8 +13,8 @@ import nextscale
 from nextscale.infra.errors import UserError
 from nextscale.infra.launching import job_server
 from nextscale.pipelines.project import project_from_environment
-from nextscale.pipelines.workspace.drafting import SHIPPED
-from nextscale.pipelines.workspace.fit import draft_with_fit
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
+from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 
 SOURCE = "sources.t2i.uri=photos"
 

@@ -10,8 +10,8 @@ from subprocess import CompletedProcess
 import pytest
 from tests.platforms import needs_linux
 
-from nextscale.pipelines.workspace.drafting import SHIPPED, begin
 from nextscale.pipelines.workspace.home import resume
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED, begin
 
 Run = Callable[..., "CompletedProcess[str]"]
 

@@ -18,7 +18,7 @@ from nextscale.jobs.tokenize.tokenizer.folder import schedules_of_size
 from nextscale.model.scales import square, table14, tokenflow
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.pipelines.cli.main import main
-from nextscale.pipelines.workspace.drafting import begin
+from nextscale.pipelines.workspace.recipes.drafting import begin
 
 Run = Callable[..., "CompletedProcess[str]"]
 Say = Callable[..., tuple[int, str, str]]

@@ -13,7 +13,7 @@ from nextscale.pipelines.cli.export import export
 from nextscale.pipelines.cli.generate import generate
 from nextscale.pipelines.cli.run import run
 from nextscale.pipelines.cli.trace import trace
-from nextscale.pipelines.workspace.drafting import begin
+from nextscale.pipelines.workspace.recipes.drafting import begin
 
 BUILTIN = find_weights("builtin/")
 OWN = read_exported(str(BUILTIN))

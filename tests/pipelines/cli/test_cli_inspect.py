@@ -25,7 +25,7 @@ from nextscale.jobs.ingest.sources.discover import list_shards
 from nextscale.jobs.ingest.sources.settings import FolderSource, JsonlSource, PairsSource, Sources
 from nextscale.pipelines.cli.main import main
 from nextscale.pipelines.cli.run import with_upstream
-from nextscale.pipelines.workspace.drafting import draft
+from nextscale.pipelines.workspace.recipes.drafting import draft
 
 Image.new("RGB", (8, 6)).save(_buffer := io.BytesIO(), "JPEG")
 JPEG, URL, CAT = _buffer.getvalue(), "http://example.invalid/0.jpg", "a black cat"

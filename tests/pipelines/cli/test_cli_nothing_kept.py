@@ -12,8 +12,8 @@ from nextscale.assets.execution.build import asset_key
 from nextscale.assets.planner.plan import materialize_stale
 from nextscale.infra.errors import UserError
 from nextscale.pipelines.cli.main import main
-from nextscale.pipelines.workspace.drafting import draft
 from nextscale.pipelines.workspace.home import resume
+from nextscale.pipelines.workspace.recipes.drafting import draft
 
 
 @pytest.mark.chaos

@@ -22,9 +22,9 @@ from nextscale.infra.notices import Notice
 from nextscale.jobs.common.formats.schemas import read_format
 from nextscale.jobs.plan.estimate.rates import Rates
 from nextscale.model.hub import commit_of
-from nextscale.pipelines.workspace.fit import draft_with_fit
 from nextscale.pipelines.workspace.home import Workspace
-from nextscale.pipelines.workspace.trained import find_trained
+from nextscale.pipelines.workspace.models.trained import find_trained
+from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 from nextscale.pipelines.workspace.work_estimate import recipe_work
 
 SMALL = [

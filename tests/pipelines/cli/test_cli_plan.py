@@ -21,7 +21,7 @@ from nextscale.jobs.plan.estimate.settings import Records
 from nextscale.jobs.plan.estimate.sources import survey
 from nextscale.jobs.plan.estimate.work import Step, Work
 from nextscale.pipelines.cli.plan import PAPER_TOKENS, plan, recipe_work
-from nextscale.pipelines.workspace.drafting import draft
+from nextscale.pipelines.workspace.recipes.drafting import draft
 
 STEP = Step("a", "train.run", (), None, (), False, False, False, 0)
 RATES = Rates(workers_start=20, jobs={"train.run": Rate(start=10, per_record=0.01, per_megapixel=0.1)})

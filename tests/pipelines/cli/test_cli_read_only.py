@@ -15,7 +15,7 @@ from PIL import Image
 
 from nextscale.assets.execution.sources import report_drops
 from nextscale.pipelines.cli.main import main
-from nextscale.pipelines.workspace.drafting import begin
+from nextscale.pipelines.workspace.recipes.drafting import begin
 
 SOMEBODY = 65534
 

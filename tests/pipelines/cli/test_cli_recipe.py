@@ -8,9 +8,9 @@ import pytest
 from tests.pipelines.pages.test_pages import visit
 
 import nextscale
-from nextscale.pipelines.workspace.drafting import SHIPPED
-from nextscale.pipelines.workspace.fit import draft_with_fit
 from nextscale.pipelines.workspace.home import resume
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
+from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 
 STEPS, MARKUP = "stages.pretrain.steps", "<img src=x onerror=alert(1)>"
 

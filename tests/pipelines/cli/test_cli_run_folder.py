@@ -14,8 +14,8 @@ from tests.pipelines.cli.test_cli_inspect_collection import DATA, VIDEOS, below
 from nextscale.infra.files import storage
 from nextscale.jobs.ingest.sources.places import roots
 from nextscale.pipelines.api.build import RunResult
-from nextscale.pipelines.workspace.drafting import begin
 from nextscale.pipelines.workspace.home import resume
+from nextscale.pipelines.workspace.recipes.drafting import begin
 
 
 def photos(folders, count, side=80):

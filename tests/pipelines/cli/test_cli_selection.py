@@ -16,7 +16,7 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.pipelines.cli.main import main
 from nextscale.pipelines.cli.run import with_upstream
-from nextscale.pipelines.workspace.drafting import SHIPPED
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 
 ASSETS = job_assets(load_yaml_model(Recipe, str(SHIPPED / "demo.yaml")))
 KEYS = [asset.key for asset in ASSETS]

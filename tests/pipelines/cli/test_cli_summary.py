@@ -10,7 +10,7 @@ from nextscale.infra.outputs.catalogue import Counts
 from nextscale.pipelines.api.build import RunResult
 from nextscale.pipelines.cli.summary import print_summary
 from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
-from nextscale.pipelines.workspace.flows import find_flows
+from nextscale.pipelines.workspace.data.flows import find_flows
 
 
 @pytest.fixture

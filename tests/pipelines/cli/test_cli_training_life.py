@@ -20,10 +20,10 @@ from nextscale.jobs.train.progress import shown_progress
 from nextscale.jobs.train.so_far import measurements, name_of, sampled_steps, samples_at
 from nextscale.pipelines.build_definitions import build_definitions
 from nextscale.pipelines.project import project_from_environment
-from nextscale.pipelines.workspace import disk_usage
-from nextscale.pipelines.workspace.fit import draft_with_fit
+from nextscale.pipelines.workspace.cleanup import disk_usage
 from nextscale.pipelines.workspace.home import resume
-from nextscale.pipelines.workspace.resolve import stored_models
+from nextscale.pipelines.workspace.models.resolve import stored_models
+from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 
 pytestmark = pytest.mark.usefixtures("ray_session")
 

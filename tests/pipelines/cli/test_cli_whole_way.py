@@ -31,7 +31,7 @@ from nextscale.jobs.sample_data.scenes.sample import make_sample
 from nextscale.jobs.train.progress import shown_progress
 from nextscale.pipelines.cli.main import main
 from nextscale.pipelines.pages.app import create_app, open_site
-from nextscale.pipelines.workspace.drafting import begin
+from nextscale.pipelines.workspace.recipes.drafting import begin
 
 RECIPE = str(Path(__file__).with_name("tiny.yaml"))
 RunIn = Callable[..., CompletedProcess[str]]

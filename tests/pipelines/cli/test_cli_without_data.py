@@ -10,8 +10,8 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.plan.estimate.sources import survey
 from nextscale.pipelines.cli import plan as planning
 from nextscale.pipelines.cli.main import app
-from nextscale.pipelines.workspace.drafting import draft
-from nextscale.pipelines.workspace.trained import find_trained
+from nextscale.pipelines.workspace.models.trained import find_trained
+from nextscale.pipelines.workspace.recipes.drafting import draft
 
 
 @pytest.fixture(autouse=True)

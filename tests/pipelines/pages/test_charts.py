@@ -8,7 +8,7 @@ from tests.pipelines.pages.test_pages import visit
 
 from nextscale.jobs.train.so_far import METRICS
 from nextscale.pipelines.pages.training.charts import MAX_POINTS
-from nextscale.pipelines.workspace.drafting import begin
+from nextscale.pipelines.workspace.recipes.drafting import begin
 
 pytestmark = pytest.mark.integration
 

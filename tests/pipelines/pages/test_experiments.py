@@ -15,9 +15,9 @@ from nextscale.jobs.train.progress import shown_progress
 from nextscale.jobs.train.so_far import measurements
 from nextscale.pipelines.cli.clean import clean
 from nextscale.pipelines.cli.models import models
-from nextscale.pipelines.workspace.drafting import begin, draft
 from nextscale.pipelines.workspace.home import resume
-from nextscale.pipelines.workspace.resolve import find_stored, stored_models
+from nextscale.pipelines.workspace.models.resolve import find_stored, stored_models
+from nextscale.pipelines.workspace.recipes.drafting import begin, draft
 
 pytestmark = pytest.mark.usefixtures("ray_session")
 

@@ -12,9 +12,9 @@ from nextscale.pipelines.pages.common import running_command
 from nextscale.pipelines.pages.common.commands import Commands
 from nextscale.pipelines.pages.training.launch_queue import MAX_REQUESTS
 from nextscale.pipelines.pages.training.launch_request import Hyperparameters, LaunchRequest
-from nextscale.pipelines.workspace.drafting import begin, draft
 from nextscale.pipelines.workspace.home import resume
-from nextscale.pipelines.workspace.retrain import archive_recipe
+from nextscale.pipelines.workspace.models.retrain import archive_recipe
+from nextscale.pipelines.workspace.recipes.drafting import begin, draft
 
 pytestmark = pytest.mark.integration
 

@@ -9,7 +9,7 @@ from nextscale.infra.files import storage
 from nextscale.infra.outputs.manifest import table_bytes
 from nextscale.jobs.train.so_far import METRICS
 from nextscale.pipelines.api.result_lines import describe_training
-from nextscale.pipelines.workspace.ranking import read_losses
+from nextscale.pipelines.workspace.models.ranking import read_losses
 
 
 def test_every_family_shows_records(visitor):

@@ -31,8 +31,8 @@ from nextscale.pipelines.pages.common import running_command
 from nextscale.pipelines.pages.data.catalogues import Search
 from nextscale.pipelines.pages.data.thresholds import limits_of
 from nextscale.pipelines.pages.site import Site
-from nextscale.pipelines.workspace.drafting import begin
 from nextscale.pipelines.workspace.home import Workspace, resume
+from nextscale.pipelines.workspace.recipes.drafting import begin
 
 FILTERED = "/thresholds/t2i/filtered"
 

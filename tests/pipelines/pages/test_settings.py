@@ -9,8 +9,8 @@ from tests.pipelines.pages.test_pages import Visitor, addresses, visit
 
 from bench.data.hearts_data import write_hearts
 from nextscale.pipelines.pages.settings.setting_fields import list_fields
-from nextscale.pipelines.workspace.drafting import begin
 from nextscale.pipelines.workspace.home import resume
+from nextscale.pipelines.workspace.recipes.drafting import begin
 
 pytestmark = pytest.mark.integration
 

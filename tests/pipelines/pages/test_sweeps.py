@@ -18,7 +18,7 @@ from nextscale.jobs.train.stopping import ask_to_stop
 from nextscale.pipelines.pages.training.launch_queue import LaunchQueue
 from nextscale.pipelines.pages.training.launch_request import prepare_command
 from nextscale.pipelines.workspace.home import resume
-from nextscale.pipelines.workspace.resolve import find_stored, stored_models
+from nextscale.pipelines.workspace.models.resolve import find_stored, stored_models
 
 pytestmark = pytest.mark.usefixtures("ray_session")
 

@@ -10,7 +10,7 @@ from tests.jobs.ingest.fetch.test_fetch_asset import FILES, recipe
 from nextscale.assets.home.history.origins import Origin
 from nextscale.assets.home.project import Project
 from nextscale.infra.files import storage
-from nextscale.pipelines.workspace.dagster_history import trim_history
+from nextscale.pipelines.workspace.cleanup.dagster_history import trim_history
 
 pytestmark = pytest.mark.integration
 

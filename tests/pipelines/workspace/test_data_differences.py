@@ -7,8 +7,8 @@ import pyarrow as pa
 from nextscale.assets.home.locate import Place
 from nextscale.infra.outputs.catalogue import CATALOGUE, Counts
 from nextscale.infra.outputs.manifest import Manifest, Output
-from nextscale.pipelines.workspace.data_differences import compare_data
-from nextscale.pipelines.workspace.model_data import PackedData
+from nextscale.pipelines.workspace.data.data_differences import compare_data
+from nextscale.pipelines.workspace.models.model_data import PackedData
 
 ODD = "it's\"; --?"
 

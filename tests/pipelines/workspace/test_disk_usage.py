@@ -1,6 +1,6 @@
 """Removing an output from a home deletes nothing outside the home."""
 
-from nextscale.pipelines.workspace import disk_usage
+from nextscale.pipelines.workspace.cleanup import disk_usage
 
 
 def test_a_linked_output_is_only_unlinked(tmp_path):

@@ -4,7 +4,7 @@ import numpy as np
 import pyarrow as pa
 import pytest
 
-from nextscale.pipelines.workspace.embeddings import rank_images
+from nextscale.pipelines.workspace.data.embeddings import rank_images
 
 
 @pytest.mark.parametrize(

@@ -7,7 +7,7 @@ import pytest
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.common.fingerprints.shipped_models import shipped_models
-from nextscale.pipelines.workspace.fit import draft_with_fit
+from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 
 
 @pytest.fixture

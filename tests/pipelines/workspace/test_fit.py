@@ -12,9 +12,9 @@ from nextscale.jobs.tokenize.tokenizer.check import check_tokenizer
 from nextscale.model import hub
 from nextscale.pipelines.api.first_samples import split_samples_first
 from nextscale.pipelines.api.project import _keep_semantic_if_selected
-from nextscale.pipelines.workspace.drafting import SHIPPED, begin, draft
-from nextscale.pipelines.workspace.fit import draft_with_fit
 from nextscale.pipelines.workspace.home import Workspace
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED, begin, draft
+from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 
 SAMPLES = "evaluation/pretrain_256/fixed_prompts"
 

@@ -10,8 +10,8 @@ import nextscale
 from nextscale.assets.graph import job_assets
 from nextscale.jobs.plan.preflight.gpu_use import describe_gpu_use
 from nextscale.jobs.train.loader import PackOrder
-from nextscale.pipelines.workspace.fit import draft_with_fit
 from nextscale.pipelines.workspace.home import Workspace
+from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 
 RECIPES = ("unified", "photos", "folder", "finetune")
 

@@ -11,7 +11,7 @@ from tests.waiting import wait_for_thread
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
 from nextscale.infra.files.torch_weights import can_get_weights
-from nextscale.pipelines.workspace.fit import draft_with_fit
+from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 
 FAMILIES = ("t2i", "edit", "subject", "video", "text", "understanding")
 

@@ -9,7 +9,7 @@ from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.tally import Tally
 from nextscale.jobs.curate.show import count_funnel
 from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
-from nextscale.pipelines.workspace.flows import Flow, describe_forgotten, find_flows
+from nextscale.pipelines.workspace.data.flows import Flow, describe_forgotten, find_flows
 
 FLOW = Flow("t2i", "source", "images", ("a", "b", "c"))
 FIRST = Counts(total=10, kept=6, rejected={"forgotten": 1, "truncated": 2}, errored=1)

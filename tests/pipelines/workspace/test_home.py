@@ -31,8 +31,8 @@ from nextscale.jobs.ingest.sources.settings import (
     OneUnderstanding,
     Sources,
 )
-from nextscale.pipelines.workspace.drafting import SHIPPED, begin, draft
 from nextscale.pipelines.workspace.home import Workspace, resume
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED, begin, draft
 
 KINDS = {
     "t2i": get_args(OneT2I),

@@ -6,8 +6,8 @@ import pytest
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.outputs.formats import NewerFormatError
-from nextscale.pipelines.workspace.labels import FILE, Label, change_label, find_named_run, read_labels
-from nextscale.pipelines.workspace.resolve import expand_name, find_model
+from nextscale.pipelines.workspace.models.labels import FILE, Label, change_label, find_named_run, read_labels
+from nextscale.pipelines.workspace.models.resolve import expand_name, find_model
 
 ONE, OTHER = "sft/0123456789abcdef", "sft/fedcba9876543210"
 

@@ -23,11 +23,11 @@ from nextscale.jobs.common.recipe import read_recipe
 from nextscale.jobs.common.recipe.merge import flatten, get_value
 from nextscale.pipelines.api.announcements import describe_unused_sources
 from nextscale.pipelines.project import project_from_environment
-from nextscale.pipelines.workspace import drafting
-from nextscale.pipelines.workspace.drafting import SHIPPED, adopt_recipe, shipped_recipes
-from nextscale.pipelines.workspace.fit import draft_with_fit
 from nextscale.pipelines.workspace.home import Workspace, resume
-from nextscale.pipelines.workspace.recipe_changes import list_changes, to_json
+from nextscale.pipelines.workspace.recipes import drafting
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED, adopt_recipe, shipped_recipes
+from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
+from nextscale.pipelines.workspace.recipes.recipe_changes import list_changes, to_json
 
 IMAGES, STEPS = "sources.t2i.uri=images", "stages.pretrain.steps"
 MAX_STEPS = "stages.pretrain.readings.max_steps"

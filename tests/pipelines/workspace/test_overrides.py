@@ -16,9 +16,9 @@ import nextscale
 from nextscale.infra.errors import UserError
 from nextscale.infra.notices import Notice
 from nextscale.jobs.common.recipe import read_recipe
-from nextscale.pipelines.workspace.drafting import SHIPPED, shipped_recipes
-from nextscale.pipelines.workspace.fit import draft_with_fit
 from nextscale.pipelines.workspace.home import Workspace
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED, shipped_recipes
+from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 
 ROOT = Path(__file__).parents[3]
 LAST_STAGES = {"photos": "pretrain", "finetune": "finetune", "folder": "pretrain_256", "demo": "sft"}

@@ -9,9 +9,9 @@ import yaml
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
 from nextscale.jobs.common.recipe import read_recipe
-from nextscale.pipelines.workspace.drafting import SHIPPED, adopt_recipe, begin
-from nextscale.pipelines.workspace.fit import draft_with_fit
-from nextscale.pipelines.workspace.variants import apply_changes
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED, adopt_recipe, begin
+from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
+from nextscale.pipelines.workspace.recipes.variants import apply_changes
 
 BASE, LARGE = "unified-base", "expected.t2i.count=20000"
 

@@ -12,7 +12,7 @@ from nextscale.jobs.train.modality_losses import by_modality
 from nextscale.jobs.train.progress import read_progress, shown_progress
 from nextscale.jobs.train.publish import to_table
 from nextscale.jobs.train.so_far import METRICS
-from nextscale.pipelines.workspace.series import Series, count_seconds, count_tokens, read_series
+from nextscale.pipelines.workspace.models.series import Series, count_seconds, count_tokens, read_series
 
 
 def store(folder, rows):

@@ -15,10 +15,10 @@ from nextscale.infra.plugins.trust import is_trusted
 from nextscale.pipelines.cli.plan import plan
 from nextscale.pipelines.cli.run import run as run_command
 from nextscale.pipelines.cli.status import status
-from nextscale.pipelines.workspace.comparison import Metric, SeedValues
-from nextscale.pipelines.workspace.drafting import begin, draft
 from nextscale.pipelines.workspace.home import resume
-from nextscale.pipelines.workspace.variants import differences, own_assets, runs_of
+from nextscale.pipelines.workspace.models.comparison import Metric, SeedValues
+from nextscale.pipelines.workspace.recipes.drafting import begin, draft
+from nextscale.pipelines.workspace.recipes.variants import differences, own_assets, runs_of
 
 TINY = (Path(__file__).parents[1] / "cli/tiny.yaml").read_text()
 ROOT = Path(__file__).parents[3]

@@ -24,10 +24,10 @@ from nextscale.jobs.generate.serve.settings import Serving
 from nextscale.jobs.tokenize.tokenizer.pretrained import config_of
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.pipelines.cli.models import models
-from nextscale.pipelines.workspace import resolve
-from nextscale.pipelines.workspace.drafting import draft
-from nextscale.pipelines.workspace.resolve import other_shipped
-from nextscale.pipelines.workspace.trained import find_trained
+from nextscale.pipelines.workspace.models import resolve
+from nextscale.pipelines.workspace.models.resolve import other_shipped
+from nextscale.pipelines.workspace.models.trained import find_trained
+from nextscale.pipelines.workspace.recipes.drafting import draft
 
 BUILTIN = find_weights("builtin/")
 

@@ -11,8 +11,8 @@ from nextscale.jobs.common.fingerprints.places import find_weights
 from nextscale.jobs.common.models.exported import read_exported
 from nextscale.pipelines.cli.plan import plan
 from nextscale.pipelines.cli.run import run
-from nextscale.pipelines.workspace.drafting import begin, draft
 from nextscale.pipelines.workspace.home import resume
+from nextscale.pipelines.workspace.recipes.drafting import begin, draft
 
 BUILTIN = find_weights("builtin/")
 OWN = read_exported(str(BUILTIN))

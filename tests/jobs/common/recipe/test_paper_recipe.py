@@ -10,7 +10,7 @@ from nextscale.infra.config.yaml_model import load_yaml_model
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.model.scales import nearest
 from nextscale.pipelines.cli.plan import _describe_unused_families
-from nextscale.pipelines.workspace.drafting import SHIPPED
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 
 TABLE_2 = {
     #                level   rate   millions of documents                                     tokens

@@ -4,7 +4,7 @@ import pytest
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.common.recipe import read_recipe
-from nextscale.pipelines.workspace.drafting import SHIPPED
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 
 PHOTOS = str(SHIPPED / "photos.yaml")
 

@@ -14,7 +14,7 @@ from nextscale.model.scales import level_schedules
 from nextscale.model.text import load_text_tokenizer
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.pipelines.cli.run import FROM_SCRATCH
-from nextscale.pipelines.workspace.drafting import SHIPPED, draft, shipped_recipes
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED, draft, shipped_recipes
 
 RECIPES = list(shipped_recipes())
 WITH_AUTOENCODER = ("photos", *UNIFIED)

@@ -63,7 +63,7 @@ from nextscale.jobs.tokenize.extract.encode import Encoder
 from nextscale.model.scales import table14
 from nextscale.model.text import load_text_tokenizer
 from nextscale.model.tokenizer import Correction, ImageTokenizer, TokenizerConfig, quantizer
-from nextscale.pipelines.workspace.drafting import SHIPPED
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 
 IMAGES = [photo(seed, 48, 40) for seed in range(4)]
 MOUSE = Prompt("a mouse", Truth(tag="", include=(Clause(kind="mouse"),)))

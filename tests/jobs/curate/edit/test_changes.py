@@ -30,7 +30,7 @@ from nextscale.jobs.ingest.sources import EditRecord
 from nextscale.jobs.ingest.sources.settings import PairsSource
 from nextscale.jobs.ingest.sources.shards import Shard
 from nextscale.jobs.sample_data.scenes.edits import sample_edit
-from nextscale.pipelines.workspace.drafting import SHIPPED
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 
 Change = Callable[[Image.Image], Image.Image]
 

@@ -23,7 +23,7 @@ from nextscale.jobs.curate.documents import drawing_document
 from nextscale.jobs.curate.edit import in_context
 from nextscale.jobs.evaluate import in_context as evaluation
 from nextscale.jobs.evaluate.settings import InContextSettings, Sampling
-from nextscale.pipelines.workspace.drafting import SHIPPED
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 
 pytestmark = pytest.mark.usefixtures("ray_session")
 

@@ -15,8 +15,8 @@ from nextscale.jobs.common.recipe import read_recipe
 from nextscale.jobs.curate.video.clips import box_of, cropped, open_video, split
 from nextscale.jobs.curate.video.settings import VideoCuration
 from nextscale.jobs.ingest.sources import VideoRecord
-from nextscale.pipelines.workspace.drafting import SHIPPED, begin, draft
 from nextscale.pipelines.workspace.home import CURRENT
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED, begin, draft
 
 FRAMES = moving(10)
 """96 x 64 pixels."""

@@ -17,7 +17,7 @@ from tests.waiting import wait_for_thread
 from nextscale.infra.system.web import Guard
 from nextscale.jobs.generate.serve.api import create_api
 from nextscale.jobs.generate.serve.engine import Engine
-from nextscale.pipelines.workspace.trained import find_trained
+from nextscale.pipelines.workspace.models.trained import find_trained
 
 
 @pytest.fixture(scope="package")

@@ -19,7 +19,7 @@ from nextscale.infra.outputs.formats import NewerFormatError
 from nextscale.jobs.ingest.sources.discover import discover, inventory_of, raw_outputs
 from nextscale.pipelines.cli.status import status
 from nextscale.pipelines.pages.app import create_app, open_site
-from nextscale.pipelines.workspace.drafting import begin, draft
+from nextscale.pipelines.workspace.recipes.drafting import begin, draft
 
 
 def write(folder, *names, content="x"):

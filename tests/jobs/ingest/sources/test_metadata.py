@@ -14,7 +14,7 @@ from nextscale.jobs.ingest.sources import UNREADABLE
 from nextscale.jobs.ingest.sources.discover import discover, list_shards, raw_outputs
 from nextscale.jobs.ingest.sources.read import read_pictures
 from nextscale.jobs.ingest.sources.settings import FolderSource, ParquetSource, WebDatasetSource
-from nextscale.pipelines.workspace.drafting import draft
+from nextscale.pipelines.workspace.recipes.drafting import draft
 
 SAID = {"license": "All rights reserved", "punsafe": 0.99}
 

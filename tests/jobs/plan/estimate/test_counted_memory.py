@@ -43,7 +43,7 @@ from nextscale.model.tokenizer.losses import DiscriminatorLoss, LossWeights, Pat
 from nextscale.model.transformer.config import ExtraInput, TransformerConfig
 from nextscale.model.transformer.layout import ImagePart, TextPart, pack
 from nextscale.model.transformer.model import NextScaleTransformer
-from nextscale.pipelines.workspace.drafting import SHIPPED
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 
 (SCHEDULE,) = Level(schedule=[1, 2, 4], cell=16).schedules()
 SIZES = {"text_vocabulary": 128, "codebook_size": 64, "codebook_width": 8, "end_id": 0}

@@ -16,7 +16,7 @@ from nextscale.jobs.plan.estimate.reward_memory import (
     estimate_reward_bytes,
 )
 from nextscale.jobs.plan.preflight.memory import check_memory
-from nextscale.pipelines.workspace.fit import draft_with_fit
+from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 
 SIX_GB = Hardware(Card("RTX 2060", 5.6, None, (7, 5)), 1)
 TRAINING, COMPARISON = "training/rl", "evaluation/rl/rewards"

@@ -30,8 +30,8 @@ from nextscale.jobs.plan.preflight.memory import hardware_of
 from nextscale.pipelines.api.announcements import describe_training_caveats
 from nextscale.pipelines.api.build import build
 from nextscale.pipelines.cli.plan import plan
-from nextscale.pipelines.workspace.drafting import draft
 from nextscale.pipelines.workspace.home import resume
+from nextscale.pipelines.workspace.recipes.drafting import draft
 
 LOCAL = "launcher=in_process"
 SEVEN = "model.pretrained=Qwen/Qwen2.5-7B"

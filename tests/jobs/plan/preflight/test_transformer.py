@@ -22,8 +22,8 @@ from nextscale.jobs.common.recipe import read_recipe
 from nextscale.jobs.plan.preflight.transformer import check_transformer
 from nextscale.model.text import BUILTIN_FILE, END_TOKEN
 from nextscale.model.tokenizer import TokenizerConfig
-from nextscale.pipelines.workspace.drafting import begin, draft
 from nextscale.pipelines.workspace.home import resume
+from nextscale.pipelines.workspace.recipes.drafting import begin, draft
 
 RECIPE = """
 format: 2

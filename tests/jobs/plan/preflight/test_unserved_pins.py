@@ -8,7 +8,7 @@ from nextscale.jobs.common.fingerprints.pins import find_pin, pin
 from nextscale.jobs.common.fingerprints.places import find_weights
 from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.common.recipe import read_recipe
-from nextscale.pipelines.workspace.drafting import SHIPPED
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 
 MODEL = Model(pretrained="we/model")
 OUTPUT = "checkpoints/first/0123456789abcdef"

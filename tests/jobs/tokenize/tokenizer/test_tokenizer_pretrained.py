@@ -28,7 +28,7 @@ from nextscale.jobs.common.recipe import Recipe, read_recipe
 from nextscale.jobs.plan.preflight.model_checks import check_models
 from nextscale.jobs.tokenize.tokenizer.check import check_tokenizer
 from nextscale.jobs.tokenize.tokenizer.pretrained import config_of
-from nextscale.pipelines.workspace.drafting import SHIPPED
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 
 BUILTIN = find_weights("builtin/")
 COMMIT = "c" * 40

@@ -1,0 +1,1 @@
+"""Count, search, compare and correct the curated data of a home."""

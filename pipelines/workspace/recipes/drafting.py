@@ -1,0 +1,238 @@
+"""Collect the layers of the recipe that a command should use, and resolve them into a `Workspace`.
+
+The recipe is a YAML file, a shipped recipe, or a recipe that is stored in the home. `start_draft` collects
+its layers and `finish_draft` resolves them. In between, `fit.py` can add the layers of the fit and the base
+model.
+"""
+
+from __future__ import annotations
+
+import difflib
+import os
+import re
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from pathlib import Path
+
+from nextscale.assets.home.history.fit import Fit
+from nextscale.assets.home.history.layers import HomeLayers, Layers, RecipeFile, read_layers
+from nextscale.assets.home.history.recipes import read_archived, recipe_id
+from nextscale.infra.config import yaml_model
+from nextscale.infra.config.settings import resolve_home
+from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
+from nextscale.infra.notices import Notice, warn
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.recipe.formats import DEFAULT_FORMAT
+from nextscale.jobs.common.recipe.merge import Setting, is_within, overlaps
+from nextscale.pipelines.compat.earlier_defaults import keep_earlier_defaults
+from nextscale.pipelines.compat.earlier_layers import infer_layers
+from nextscale.pipelines.workspace.home import Workspace, _find_stored, resume
+from nextscale.pipelines.workspace.recipes.anchoring import find_anchors
+from nextscale.pipelines.workspace.recipes.layer_matching import freeze_recipe, match_recipe
+from nextscale.pipelines.workspace.recipes.plugin_trust import trust_named_plugins
+from nextscale.pipelines.workspace.recipes.recipe_choice import follow_settings, open_choice
+from nextscale.pipelines.workspace.recipes.recipe_draft import Draft
+from nextscale.pipelines.workspace.recipes.recipe_values import require_key
+
+SHIPPED = Path(__file__).parents[2] / "recipes"
+
+_EDITED = "a change of the stored recipe"
+"""The origin of a value that the stored recipe has although its layers do not give it."""
+
+_UNFITTED = "this home began without a fit"
+
+
+def shipped_recipes() -> Iterator[str]:
+    """Return the names of the recipes that come with the package, in alphabetical order."""
+    return (path.stem for path in sorted(SHIPPED.glob("*.yaml")))
+
+
+def draft(home: str | None, recipe: str | None, overrides: list[str] | None = None) -> Workspace:
+    """Read a recipe, apply the overrides, and return it as a `Workspace` without storing it in the home.
+
+    The recipe's sources do not have to exist yet. No fit is chosen, so a recipe's file runs as it is written.
+
+    Args:
+        home: a folder or `s3://bucket/prefix`. Default: `$NEXTSCALE_HOME`, else `./.nextscale`.
+        recipe: a YAML file, or the name of a shipped recipe. Default: the recipe stored in the home.
+        overrides: `dotted.key=value` settings that override the file.
+
+    Raises:
+        UserError: the recipe cannot be read or is invalid.
+    """
+    started = start_draft(home, recipe, overrides or ())
+    if started.is_named and (choice := started.layers.choice):
+        choice = choice.model_copy(update={"size": "off", "continues": False, "reason": _UNFITTED})
+        started = started.with_layers(choice=choice)
+        started = started.with_known(choices={choice.key: choice} | started.known.choices)
+    started = follow_settings(started)
+    if started.is_named and started.fit_section.has_choices:
+        # A later run with the fit would otherwise train again.
+        unfitted = {started.fit_key: Fit(pixels=None, reason=_UNFITTED)}
+        started = started.with_known(fits=unfitted | started.known.fits)
+    return finish_draft(started)
+
+
+def begin(home: str | None, recipe: str | None, overrides: list[str] | None = None) -> Workspace:
+    """Read a recipe, apply the overrides, store it as the home's current recipe, and return the workspace.
+
+    Arguments and errors are as for `draft`.
+    """
+    workspace = draft(home, recipe, overrides)
+    workspace.keep_recipe()
+    return workspace
+
+
+def adopt_recipe(home: str, recipe: Recipe, origin: str) -> Workspace:
+    """Make a complete recipe the home's current one. Its changes become settings with the given origin.
+
+    No plug-in becomes trusted, because the user has not named the recipe's file.
+    """
+    matched = _move_to(start_draft(home, None), recipe, origin)
+    workspace = Workspace(matched.home, recipe, layers=_record_layers(matched, recipe))
+    workspace.keep_recipe()
+    return workspace
+
+
+def open_layers(home: str, stored: Workspace | None) -> HomeLayers:
+    """Return a home's layers. A home that has stored none gets those that its recipes imply.
+
+    Raises:
+        UserError: the file of the layers is damaged, or a newer release wrote it.
+    """
+    return read_layers(home) or infer_layers(home, stored, SHIPPED)
+
+
+def start_draft(
+    home: str | None, recipe: str | None, overrides: Sequence[str] = (), unset: Sequence[str] = ()
+) -> Draft:
+    """Collect the layers of a recipe, and the settings of the present command.
+
+    A recipe that is named starts from its file. Otherwise the draft starts from the home's layers, with the
+    settings of earlier commands.
+
+    Args:
+        recipe: a YAML file, the name of a shipped recipe, or the id of a recipe in the home's history.
+        overrides: `dotted.key=value` settings.
+        unset: the dotted keys whose earlier settings are taken back.
+
+    Raises:
+        UserError: there is no such recipe, or an override is malformed.
+    """
+    place, given = resolve_home(home), [Setting.parse(one) for one in overrides]
+    stored = resume(home) if recipe is None else _find_stored(place)
+    known = open_layers(place, stored)
+    archived = _find_archived(stored, recipe) if stored and recipe else None
+    if recipe is not None and archived is None:
+        if unset:
+            raise UserError("a named recipe starts without earlier settings", "--unset", "Leave out --recipe")
+        return replace(_start_from_file(place, recipe, stored, known), given=given)
+    assert stored is not None
+    started = _restore(stored, known)
+    if archived:
+        started = _move_to(started, archived, f"the recipe {recipe}")
+    for key in unset:
+        started = started.with_layers(settings=_take_back(started.layers.settings, key, stored.recipe))
+    anchors = [one for one in started.anchors if not any(overlaps(one.key, new.key) for new in given)]
+    return replace(started, given=given, anchors=anchors)
+
+
+def finish_draft(started: Draft) -> Workspace:
+    """Resolve a draft into a workspace, with the layers that `Workspace.keep_recipe` will store.
+
+    Raises:
+        UserError: the recipe is invalid.
+    """
+    finished, recipe = keep_earlier_defaults(started, started.resolve(warns=True))
+    trust_named_plugins(finished, recipe)
+    layers = _record_layers(finished, recipe)
+    return Workspace(
+        finished.home, recipe, finished.layers.fit, layers=layers, fit_problem=started.fit_problem
+    )
+
+
+def _start_from_file(home: str, recipe: str, stored: Workspace | None, known: HomeLayers) -> Draft:
+    """Start a draft from a user's file, or from a shipped recipe as the home first ran it."""
+    names = list(shipped_recipes())
+    if recipe in names:  # A shipped recipe takes precedence over a file of the same name.
+        shipped, path = recipe, str(SHIPPED / f"{recipe}.yaml")
+    elif os.path.isfile(recipe):
+        is_shipped = Path(recipe).resolve().parent == SHIPPED.resolve()
+        shipped, path = Path(recipe).name * is_shipped, recipe
+    else:
+        fix = f"Use a YAML file, or the name of a shipped recipe: {', '.join(names)}"
+        raise UserError("no such recipe", recipe, fix)
+    file = known.shipped.get(shipped) or RecipeFile(path=path, text=yaml_model._read(path))
+    if stored:
+        file = file.model_copy(update={"assumed_format": min(stored.recipe.format, DEFAULT_FORMAT)})
+    started = Draft(home, Layers(file=file), stored=stored, known=known, is_named=True)
+    if shipped:
+        started = started.with_known(shipped={shipped: file} | known.shipped)
+    return open_choice(replace(started, is_own_file=not shipped), _read_shipped)
+
+
+def _read_shipped(name: str) -> RecipeFile | None:
+    """Return the installed file of a shipped recipe, or None if there is no recipe of that name."""
+    path = str(SHIPPED / f"{name}.yaml")
+    return RecipeFile(path=path, text=yaml_model._read(path)) if name in shipped_recipes() else None
+
+
+def _restore(stored: Workspace, known: HomeLayers) -> Draft:
+    """Return the draft that gives the home's stored recipe, even if that recipe was edited since."""
+    layers = known.find_layers(recipe_id(stored.recipe))
+    started = Draft(
+        stored.home, layers or freeze_recipe(stored.home, stored.recipe), stored=stored, known=known
+    )
+    if started.layers.is_inferred:
+        return match_recipe(started.with_layers(is_inferred=False), stored.recipe, "an earlier run")
+    anchors = find_anchors(started.merged.values, stored.recipe)
+    return match_recipe(replace(started, anchors=anchors), stored.recipe, _EDITED)
+
+
+def _move_to(started: Draft, recipe: Recipe, origin: str) -> Draft:
+    """Change the draft of the home's stored recipe so that it gives another of the home's recipes."""
+    assert started.stored is not None
+    if recipe.name != started.stored.recipe.name:  # The layers of another recipe would explain nothing.
+        started = replace(started, layers=freeze_recipe(started.home, recipe), anchors=())
+    return match_recipe(started, recipe, origin)
+
+
+def _find_archived(stored: Workspace, name: str) -> Recipe | None:
+    """Return the recipe with an id in the home's history, or None if `name` is no such id."""
+    is_id = re.fullmatch("[0-9a-f]{16}", name) and not os.path.isfile(name)
+    recipe = read_archived(stored.home, name) if is_id else None
+    # A recipe's id does not cover the forgotten samples, so the archived list may be out of date.
+    return recipe and recipe.model_copy(update={"forgotten": stored.recipe.forgotten})
+
+
+def _take_back(settings: Sequence[Setting], key: str, recipe: Recipe) -> list[Setting]:
+    """Return the user's settings without those at a dotted key or in its section.
+
+    A key without a setting is only a warning, so that an interrupted command can be run again.
+
+    Raises:
+        UserError: the key is misspelt, or is only a part of an earlier setting.
+    """
+    left, keys = [one for one in settings if not is_within(one.key, key)], [one.key for one in settings]
+    if len(left) < len(settings):
+        return left
+    if whole := next((one for one in keys if is_within(key, one)), None):
+        raise UserError(f"{key!r} was set as a part of {whole!r}", "--unset", f"Use --unset {whole}")
+    if "=" in key or difflib.get_close_matches(key, keys) or any(one.endswith(f".{key}") for one in keys):
+        require_key(recipe, key, "--unset", keys)
+    warn(Notice(f"--unset {key}: there is no such setting. Your settings: {', '.join(keys) or 'none'}"))
+    return left
+
+
+def _record_layers(finished: Draft, recipe: Recipe) -> HomeLayers:
+    """Return what the home should store as its layers once it has the draft's recipe."""
+    known, file = finished.known, finished.layers.file
+    assumed = None if "format" in finished.written else recipe.format
+    file = file.model_copy(update={"path": storage.absolute(file.path), "assumed_format": assumed})
+    layers = finished.layers.with_settings(finished.given)
+    layers = layers.model_copy(update={"file": file, "recipe": recipe_id(recipe)})
+    if layers == known.current:
+        return known
+    previous = known.find_layers(recipe_id(finished.stored.recipe)) if finished.stored else None
+    return known.model_copy(update={"current": layers, "previous": previous})

@@ -1,0 +1,115 @@
+"""Derive the mixture of a recipe with `fit.mixture` from the sources that are set.
+
+Such a recipe takes any subset of its families. Like the other adaptations, these settings are derived again
+whenever the user's settings change.
+"""
+
+from __future__ import annotations
+
+from typing import Any
+
+from nextscale.infra.families import (
+    BASE_FAMILY,
+    DEFAULT_WEIGHTS,
+    FAMILIES,
+    SOURCE_SPECS,
+    SPECS,
+    TEXT_ONLY,
+    Family,
+)
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.recipe.merge import Values, get_value
+from nextscale.jobs.reinforce.settings import NAME as RL
+from nextscale.pipelines.workspace.recipes.anchoring import apply_anchors
+from nextscale.pipelines.workspace.recipes.recipe_draft import Draft
+
+_TOKENIZER_WITHOUT_IMAGES = "builtin"
+"""The shipped image tokenizer for a recipe that has only text, to which no codebook can be fitted."""
+
+
+def mix_sources(draft: Draft) -> dict[str, Any]:
+    """Return the settings that train on each family of `fit.mixture` that has data, by dotted key.
+
+    Raises:
+        UserError: a source lacks its `kind`, and its files are not recognised.
+    """
+    section = draft.fit_section
+    values, _ = apply_anchors(draft.unfitted.values, draft.anchors)
+    given = [family for family in FAMILIES if get_value(values, f"sources.{family}") is not None]
+    weights = {
+        family: weight for family, weight in _find_weights(draft).items() if _has_data(family, given, values)
+    }
+    if not weights:  # Validation explains what is missing.
+        return {}
+    settings: dict[str, Any] = {}
+    for family in given:
+        defaults = _complete_source(
+            family, values["sources"][family], section.source_defaults.get(family, {})
+        )
+        settings |= {f"sources.{family}.{key}": value for key, value in defaults.items()}
+    stages = draft.written.get("stages")
+    settings |= {f"stages.{stage}.mixture": weights for stage in (stages if isinstance(stages, dict) else ())}
+    if BASE_FAMILY not in given:
+        settings |= _switch_off_captions(values)
+    elif get_value(values, "reinforcement") is None and get_value(values, "evaluation.stages") == [RL]:
+        settings["evaluation.stages"] = list(get_value(values, "stages") or ())[-1:]
+    if set(weights) <= set(TEXT_ONLY):
+        settings["tokenizer.pretrained"] = _TOKENIZER_WITHOUT_IMAGES
+    return settings
+
+
+def describe_mixture(recipe: Recipe, had_reinforcement: bool) -> list[str]:
+    """Return lines with the token shares of the last stage, and with what a recipe without `t2i` omits."""
+    name, stage = list(recipe.stages.items())[-1]
+    total = sum(stage.mixture.values())
+    shares = ", ".join(f"{stage.mixture[one] / total:.0%} {one}" for one in stage.portions)
+    if stage.readings and stage.readings.rebalance and len(stage.portions) > 1:
+        shares += "; a family with little data gets less"
+    lines = [f"mixture: {shares}. To change a weight: --set stages.{name}.mixture.FAMILY=NUMBER"]
+    if had_reinforcement and recipe.sources.t2i is None and recipe.reinforcement is None:
+        lines.append("fit: no GRPO, since its prompts are the captions of sources.t2i, which is not set")
+    return lines
+
+
+def _find_weights(draft: Draft) -> dict[Family, float]:
+    """Return the weights of `fit.mixture` and the default weights, as the applied rules change them."""
+    section, fit = draft.fit_section, draft.layers.fit
+    weights = dict(section.mixture)
+    for family, weight in DEFAULT_WEIGHTS.items() if weights else ():
+        weights.setdefault(family, weight)
+    for name, rule in section.rules.items():
+        if rule.mixture and fit and name in fit.parts and name not in draft.left_out:
+            weights |= {family: weight for family, weight in rule.mixture.items() if family in weights}
+    return weights
+
+
+def _has_data(family: str, given: list[Family], values: Values) -> bool:
+    """Return whether a family has a source, or documents that are written about the images of `t2i`."""
+    spec = SPECS[family]
+    is_derived = spec.generated_by == spec.enabled_by and get_value(values, spec.enabled_by) is not None
+    return family in given or (is_derived and BASE_FAMILY in given)
+
+
+def _complete_source(family: str, source: Any, defaults: dict[str, Any]) -> dict[str, Any]:
+    """Return the keys that a source lacks: the defaults for its family's usual kind, or a recognised kind."""
+    has_uri = isinstance(source, dict) and isinstance(source.get("uri"), str)
+    if family not in SOURCE_SPECS or not has_uri or "target" in source:
+        return {}
+    if usual := SOURCE_SPECS[family].default_kind:
+        return defaults if source.get("kind", usual) == usual else {}
+    if "kind" in source:
+        return {}
+    from nextscale.jobs.ingest.sources.survey.proposal import propose
+
+    return {key: value for key, value in propose(source["uri"], family).settings.items() if key != "uri"}
+
+
+def _switch_off_captions(values: Values) -> dict[str, Any]:
+    """Return the settings that switch off the steps that need captioned images."""
+    settings: dict[str, Any] = {"metrics": None}
+    needs_captions = get_value(values, "reinforcement.prompts.captions") is not None
+    if needs_captions:
+        settings["reinforcement"] = None
+    if needs_captions or get_value(values, "evaluation.prompts") == "captions":
+        settings["evaluation.stages"] = []
+    return settings

@@ -1,0 +1,93 @@
+"""Explain a recipe for `nextscale recipe`, `Project.recipe` and the Recipe page, which all show the same."""
+
+from __future__ import annotations
+
+from collections.abc import Sequence
+from dataclasses import dataclass
+from pathlib import Path
+
+from nextscale.assets.home.forgotten import merge_forgotten
+from nextscale.assets.home.history.layers import Layers, RecipeFile
+from nextscale.infra.config.settings import resolve_home
+from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
+from nextscale.jobs.common.recipe.merge import Setting
+from nextscale.pipelines.workspace.home import Workspace, was_begun
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED, finish_draft, start_draft
+from nextscale.pipelines.workspace.recipes.fit import apply_fit, describe_fit
+from nextscale.pipelines.workspace.recipes.recipe_draft import Draft
+from nextscale.pipelines.workspace.recipes.recipe_values import RecipeValue, format_short_recipe, list_values
+from nextscale.pipelines.workspace.recipes.setting_notes import describe_settings
+
+_HEADER = (
+    "# Written by `nextscale recipe`. It has the values of the fit, and so is the same on every machine.\n"
+)
+
+
+@dataclass(frozen=True)
+class RecipeReport:
+    """The values of a recipe with their origins, and what a run would say about them."""
+
+    workspace: Workspace
+    values: list[RecipeValue]
+    notes: list[str]
+    settings: list[Setting]
+    """The user's settings, oldest first."""
+
+
+def explain_recipe(
+    home: str | None,
+    recipe: str | None = None,
+    overrides: Sequence[str] = (),
+    asked: str | None = None,
+    unset: Sequence[str] = (),
+    key: str | None = None,
+) -> RecipeReport:
+    """Resolve a recipe as a run would, without storing it, and list its values.
+
+    `draft_with_fit` describes the arguments, and `list_values` describes `key`.
+
+    Raises:
+        UserError: there is no recipe, the recipe is invalid, or it has no such key.
+    """
+    if recipe is None and not was_begun(home):
+        fix = "Name a recipe, such as: nextscale recipe --recipe photos"
+        raise UserError("nothing has been run in this home yet", resolve_home(home), fix)
+    draft = apply_fit(start_draft(home, recipe, overrides, unset), asked)
+    workspace = finish_draft(draft)
+    notes = [*describe_fit(draft, workspace.recipe).splitlines(), *describe_settings(draft, workspace.recipe)]
+    notes += _describe_edition(draft) + [f"warning: {draft.fit_problem}"] * bool(draft.fit_problem)
+    settings = draft.layers.with_settings(draft.given).settings
+    return RecipeReport(workspace, list_values(draft, workspace.recipe, key), notes, settings)
+
+
+def _describe_edition(draft: Draft) -> list[str]:
+    """Return a note if the home keeps a shipped recipe whose values have changed since, else nothing."""
+    text, installed = draft.layers.file.text, SHIPPED / Path(draft.layers.file.path).name
+    if not installed.is_file() or all(one.text != text for one in draft.known.shipped.values()):
+        return []
+    today = Draft(draft.home, Layers(file=RecipeFile(path=str(installed), text=installed.read_text("utf-8"))))
+    if today.written | {"format": None} == draft.written | {"format": None}:
+        return []
+    return [f"this home keeps {installed.name} as it first ran it. For today's, run a copy of {installed}"]
+
+
+def format_recipe_file(workspace: Workspace) -> str:
+    """Return the text of a short recipe that gives the same fingerprints in a new home.
+
+    The home's forgotten records are listed too, so that a new home does not train on them again.
+    """
+    return _HEADER + format_short_recipe(merge_forgotten(workspace.recipe, workspace.home), workspace.home)
+
+
+def write_short_recipe(workspace: Workspace, path: Path) -> None:
+    """Write `format_recipe_file` to a file.
+
+    Raises:
+        UserError: the path exists with another content, or the recipe was fitted for an unknown cluster.
+    """
+    workspace.require_final_fit()
+    data = format_recipe_file(workspace).encode()
+    if path.exists() and not (path.is_file() and path.read_bytes() == data):
+        raise UserError("exists already", str(path), "Choose another name, or remove it")
+    storage.publish_bytes(storage.absolute(str(path)), data)

@@ -1,0 +1,174 @@
+"""List a recipe's values with their origins, and write the values that are no defaults as a short recipe."""
+
+from __future__ import annotations
+
+import difflib
+import os
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+from pydantic import BaseModel
+
+from nextscale.assets.home.history.layers import Layers, RecipeFile
+from nextscale.assets.home.history.recipes import CURRENT, _as_yaml
+from nextscale.infra.config import yaml_model
+from nextscale.infra.errors import UserError
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.recipe.defaults import TAGS, get_default
+from nextscale.jobs.common.recipe.formats import upgrade
+from nextscale.jobs.common.recipe.inherited import inherit
+from nextscale.jobs.common.recipe.merge import (
+    LayerName,
+    Origin,
+    Values,
+    get_value,
+    is_same_value,
+    is_within,
+    overlaps,
+)
+from nextscale.pipelines.workspace.recipes.anchoring import apply_anchors
+from nextscale.pipelines.workspace.recipes.recipe_changes import has_dotted_entries, list_changes, to_json
+from nextscale.pipelines.workspace.recipes.recipe_draft import Draft
+
+_MAX_ROUNDS = 5
+"""The limit on rounds of spelling out defaults in a short recipe. Each can change derived values."""
+
+
+@dataclass(frozen=True)
+class RecipeValue:
+    """One value of a recipe, and where it came from."""
+
+    key: str
+    """The dotted key, as `--set` takes it."""
+    value: Any
+    """The value as JSON data."""
+    layer: LayerName
+    """The layer that set the value, or `derived` if the value follows from another one."""
+    origin: str
+    """The source of the value, such as `photos.yaml:46`, `fit: rule workers` or `--set`."""
+
+
+def list_values(draft: Draft, recipe: Recipe, key: str | None = None) -> list[RecipeValue]:
+    """Return the values that differ from the defaults or that the user or the fit has set.
+
+    Args:
+        recipe: the recipe that the draft resolves to.
+        key: a dotted key. If it is given, all values at that key are returned, also the defaults.
+
+    Raises:
+        UserError: the recipe has no such key.
+    """
+    if key is not None and is_within(key, "fit"):
+        what = "the section `fit` is applied before a run, so only its values remain"
+        raise UserError(what, "KEY", f"See its rules in {draft.locate('fit')}")
+    if key is not None:
+        require_key(recipe, key, "KEY")
+    values = apply_anchors(draft.merged.values, draft.anchors)[0]
+    inherited = inherit(values, draft.written, draft.home)
+    upgraded, found = upgrade(inherited | {"format": recipe.format}, {})[0], []
+    for name, value, is_default in _walk("", recipe, None):
+        if key is not None and not overlaps(name, key):
+            continue
+        if origin := _find_origin(draft, name):
+            layer, source = _describe_origin(draft, name, value, origin)
+        elif get_value(inherited, name) is not None:
+            layer, source = "base model", f"base model {recipe.model.pretrained}"
+        elif is_default:
+            layer, source = "default", "default"
+        elif name == "format" or get_value(upgraded, name, ...) is not ...:
+            layer, source = "default", f"default of format {recipe.format}"
+        else:
+            layer, source = "derived", "derived from another value"
+        if key is not None or not is_default or layer in ("user", "fit"):
+            found.append(RecipeValue(name, value, layer, source))
+    return found
+
+
+def require_key(recipe: Recipe, key: str, where: str, preferred: Sequence[str] = ()) -> None:
+    """Raise a `UserError` that suggests the nearest keys if a recipe has no value at a dotted key.
+
+    Args:
+        where: the argument that names the key.
+        preferred: keys to suggest before any others.
+    """
+    values = {name: value for name, value, _ in _walk("", recipe, None)}
+    if any(
+        is_within(name, key) or (is_within(key, name) and isinstance(values[name], dict)) for name in values
+    ):
+        return
+    if off := next((name for name in values if is_within(key, name) and values[name] is None), None):
+        raise UserError(f"the recipe has no {key!r}, because {off} is null", where)
+    close = [one for one in preferred if one.endswith(f".{key}")]
+    close = close or difflib.get_close_matches(key[:200], preferred, n=1)
+    close = close or yaml_model._find_meant_keys(Recipe, recipe.model_dump(exclude_defaults=True), key[:200])
+    close = close or difflib.get_close_matches(key[:200], values, n=1)
+    fix = (
+        f"Did you mean {' or '.join(map(repr, close))}?" if close else "List the keys with: nextscale recipe"
+    )
+    raise UserError(f"unknown key {key[:200]!r}", where, fix)
+
+
+def format_short_recipe(recipe: Recipe, home: str) -> str:
+    """Return the YAML of a recipe without the values that it would also get by default.
+
+    The text has no `fit` section, so it gives the same recipe on any machine and in any home.
+    """
+    values: Values = {"format": recipe.format}
+    changes = {key: value for key, value, is_default in _walk("", recipe, None) if not is_default}
+    # The base model, the format and other keys can change a default, which must then be spelt out.
+    for _ in range(_MAX_ROUNDS):
+        for key, value in changes.items():
+            yaml_model._set(values, key, value)
+        text = _as_yaml(values)
+        try:
+            again = Draft(home, Layers(file=RecipeFile(path="recipe.yaml", text=text))).resolve()
+        except UserError:
+            break
+        if not (changes := list_changes(again, recipe)):
+            return text
+    return _as_yaml(to_json(recipe))
+
+
+def _walk(key: str, value: Any, default: Any) -> Iterator[tuple[str, Any, bool]]:
+    """Yield the dotted key and the JSON value of everything in a section, and whether it is the default."""
+    prefix = f"{key}." if key else ""
+    found: list[tuple[str, Any, bool]] = []
+    if isinstance(value, BaseModel):
+        is_alike = type(default) is type(value)
+        for name, field in type(value).model_fields.items():
+            # A tag is never a default where it selects the type of its section.
+            own = getattr(default, name) if is_alike else ... if name in TAGS else get_default(field)
+            found += _walk(prefix + name, getattr(value, name), own)
+        if not is_alike and all(is_default for *_, is_default in found):
+            yield key, {}, False
+    elif value and has_dotted_entries(value):
+        # A mapping in a file replaces the default mapping, so one changed entry makes all entries count.
+        for name, one in value.items():
+            found += _walk(prefix + name, one, one if value == default else ...)
+    else:
+        yield key, to_json(value), value == default
+    yield from found
+
+
+def _find_origin(draft: Draft, key: str) -> Origin | None:
+    """Return the origin of the value at a key. For a mapping, this is the origin of its last entry."""
+    origins = draft.merged.origins
+    return origins.get(key) or next((origins[one] for one in reversed(origins) if is_within(one, key)), None)
+
+
+def _describe_origin(draft: Draft, key: str, value: Any, origin: Origin) -> tuple[LayerName, str]:
+    layer, setting = origin.layer.name, origin.setting
+    if layer == "derived" and setting:
+        return layer, f"derived from {setting.key}"
+    # Validation lowers a held-out fraction to the previous stage's, and drops a replaced stage length.
+    written = get_value(draft.merged.values, key)
+    if isinstance(value, int | float) and not isinstance(value, bool) and not is_same_value(written, value):
+        return "derived", "derived from another value"
+    if layer == "base model" and setting:
+        return layer, f"base model {setting.origin}"
+    if setting or layer == "default":
+        return layer, setting.origin if setting else "default"
+    if draft.layers.file.path.endswith(f"/{CURRENT}") and not draft.is_named:
+        return layer, "the recipe that the home stored"
+    return layer, os.path.basename(draft.locate(key))
