@@ -344,7 +344,7 @@ class Project:
         """
         from nextscale.infra.families import EXPORTED
         from nextscale.infra.reporter import SilentReporter
-        from nextscale.pipelines.cli.output_file import UNFINISHED, require_new_folder
+        from nextscale.pipelines.cli.arguments.output_file import UNFINISHED, require_new_folder
         from nextscale.pipelines.datasets.choices import Choices, Format, Images
         from nextscale.pipelines.datasets.export import export
 

@@ -5,6 +5,8 @@ the docstring of its function is its `--help` text. Commands import heavy librar
 that `--help` stays fast. A *recipe* is the YAML config file of a project, and a *home* is its output
 directory.
 
+`arguments/` declares and checks the commands' arguments, and `formatting/` prints their longer results.
+
 Importing this package checks the platform and cleans the environment, before any library is imported.
 """
 

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from nextscale.infra.errors import UserError
-from nextscale.pipelines.cli.options import HomeOption, ask_confirmation
+from nextscale.pipelines.cli.arguments.options import HomeOption, ask_confirmation
 
 if TYPE_CHECKING:
     from nextscale.pipelines.workspace.cleanup.cleaning import CleaningPlan

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Annotated
 
 import typer
 
-from nextscale.pipelines.cli.options import HomeOption, JsonOption
+from nextscale.pipelines.cli.arguments.options import HomeOption, JsonOption
 
 if TYPE_CHECKING:
     from nextscale.pipelines.workspace.models.comparison import Comparison

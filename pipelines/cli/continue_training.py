@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from nextscale.pipelines.cli.options import HomeOption, StageOption
+from nextscale.pipelines.cli.arguments.options import HomeOption, StageOption
 from nextscale.pipelines.cli.run import AdoptOption, ExperimentOption
 
 
@@ -43,7 +43,7 @@ def continue_training(
     """
     from nextscale.pipelines.api.console import stdout_to_stderr
     from nextscale.pipelines.api.continuation import continue_model, find_last_own_model
-    from nextscale.pipelines.cli.summary import print_summary
+    from nextscale.pipelines.cli.formatting.summary import print_summary
     from nextscale.pipelines.workspace.home import resume
     from nextscale.pipelines.workspace.models.resolve import find_stored
 

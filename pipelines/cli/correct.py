@@ -10,7 +10,7 @@ import typer
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.system.terminal_text import printable
-from nextscale.pipelines.cli.options import HomeOption, WhereOption, parse_where
+from nextscale.pipelines.cli.arguments.options import HomeOption, WhereOption, parse_where
 
 if TYPE_CHECKING:
     from nextscale.pipelines.workspace.home import Workspace

@@ -16,7 +16,7 @@ from typing import Annotated
 
 import typer
 
-from nextscale.pipelines.cli.options import HomeOption
+from nextscale.pipelines.cli.arguments.options import HomeOption
 
 GIB = 1 << 30
 REQUIRED = (

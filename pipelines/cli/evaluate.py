@@ -6,8 +6,8 @@ from typing import Annotated
 
 import typer
 
-from nextscale.pipelines.cli.generate_options import Step
-from nextscale.pipelines.cli.options import HomeOption, StageOption
+from nextscale.pipelines.cli.arguments.generate_options import Step
+from nextscale.pipelines.cli.arguments.options import HomeOption, StageOption
 from nextscale.pipelines.cli.run import _pictures, _print_benchmarks
 
 
@@ -37,7 +37,7 @@ def evaluate(
     """
     from nextscale.infra.outputs.manifest import read_manifest
     from nextscale.pipelines.api.views import make_view
-    from nextscale.pipelines.cli.metrics_table import print_metrics, read_metrics
+    from nextscale.pipelines.cli.formatting.metrics_table import print_metrics, read_metrics
     from nextscale.pipelines.workspace.models.evaluate_model import evaluate_model
     from nextscale.pipelines.workspace.models.resolve import find_stored
 

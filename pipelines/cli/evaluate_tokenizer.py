@@ -12,8 +12,8 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from nextscale.infra.errors import UserError
-from nextscale.pipelines.cli.options import HomeOption, JsonOption
-from nextscale.pipelines.cli.output_file import require_writable
+from nextscale.pipelines.cli.arguments.options import HomeOption, JsonOption
+from nextscale.pipelines.cli.arguments.output_file import require_writable
 
 if TYPE_CHECKING:
     from nextscale.jobs.tokenize.tokenizer.folder import FolderQuality

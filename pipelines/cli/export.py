@@ -13,9 +13,9 @@ import typer
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.common.fingerprints.shipped_models import SETTINGS, is_shipped_model, shipped_models
-from nextscale.pipelines.cli.generate_options import Step
-from nextscale.pipelines.cli.options import HomeOption
-from nextscale.pipelines.cli.output_file import UNFINISHED, require_new_folder
+from nextscale.pipelines.cli.arguments.generate_options import Step
+from nextscale.pipelines.cli.arguments.options import HomeOption
+from nextscale.pipelines.cli.arguments.output_file import UNFINISHED, require_new_folder
 
 if TYPE_CHECKING:
     from nextscale.pipelines.workspace.models.stored_model import StoredModel
@@ -93,8 +93,8 @@ def _write(out: Path, stored: StoredModel, lora: bool, base: str | None) -> None
     from nextscale.jobs.common.models.lora_export import reduce_to_lora
     from nextscale.jobs.evaluate.model_card import model_card
     from nextscale.jobs.pack.data_cards.markdown import as_markdown
-    from nextscale.pipelines.cli.export_contents import base_of, build_card_recipe, factors_of
     from nextscale.pipelines.workspace.models.data_cards import cards_of
+    from nextscale.pipelines.workspace.models.export_contents import base_of, build_card_recipe, factors_of
 
     factors, base = (factors_of(stored), base_of(stored, base)) if lora else ([], None)
     parts, settings, recipe = stored.parts, stored.settings, build_card_recipe(stored)

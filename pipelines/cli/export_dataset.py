@@ -9,8 +9,8 @@ from typing import Annotated, Literal
 import typer
 
 from nextscale.infra.families import ExportedFamily
-from nextscale.pipelines.cli.options import HomeOption, WhereOption, parse_where
-from nextscale.pipelines.cli.output_file import UNFINISHED, require_new_folder
+from nextscale.pipelines.cli.arguments.options import HomeOption, WhereOption, parse_where
+from nextscale.pipelines.cli.arguments.output_file import UNFINISHED, require_new_folder
 
 
 def export_dataset(

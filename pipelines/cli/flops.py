@@ -10,7 +10,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from nextscale.infra.errors import UserError
-from nextscale.pipelines.cli.options import JsonOption
+from nextscale.pipelines.cli.arguments.options import JsonOption
 
 if TYPE_CHECKING:
     from nextscale.model.scales import ScaleSchedule

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 from nextscale.infra.errors import UserError
-from nextscale.pipelines.cli.options import HomeOption, JsonOption, ask_confirmation
+from nextscale.pipelines.cli.arguments.options import HomeOption, JsonOption, ask_confirmation
 
 if TYPE_CHECKING:
     from contextlib import AbstractContextManager

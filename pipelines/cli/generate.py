@@ -17,9 +17,9 @@ import nextscale
 from nextscale.infra.errors import UserError
 from nextscale.infra.notices import Notice, warn
 from nextscale.jobs.generate.options import Options, checked
-from nextscale.pipelines.cli import generate_options as flags
-from nextscale.pipelines.cli.options import HomeOption, ModelOption, StageOption
-from nextscale.pipelines.cli.output_file import NothingWritten, require_writable
+from nextscale.pipelines.cli.arguments import generate_options as flags
+from nextscale.pipelines.cli.arguments.options import HomeOption, ModelOption, StageOption
+from nextscale.pipelines.cli.arguments.output_file import NothingWritten, require_writable
 
 if TYPE_CHECKING:
     from PIL import Image

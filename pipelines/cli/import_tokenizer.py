@@ -13,7 +13,7 @@ from typing import Annotated
 import typer
 
 from nextscale.infra.errors import UserError
-from nextscale.pipelines.cli.output_file import require_new_folder, require_writable
+from nextscale.pipelines.cli.arguments.output_file import require_new_folder, require_writable
 
 STEPS = ("read", "converted", "written")
 KNOWN = (

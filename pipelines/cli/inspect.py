@@ -16,12 +16,12 @@ from nextscale.infra.families import BASE_FAMILY, SOURCE_SPECS
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.splits import TRAIN, VALIDATION
 from nextscale.infra.system.terminal_text import printable
-from nextscale.pipelines.cli.inspect_collection import (
+from nextscale.pipelines.cli.arguments.options import JsonOption, require_family
+from nextscale.pipelines.cli.formatting.inspect_collection import (
     describe_collection,
     describe_records,
     format_collection,
 )
-from nextscale.pipelines.cli.options import JsonOption, require_family
 
 if TYPE_CHECKING:
     from nextscale.jobs.ingest.sources.survey.collection import Collection

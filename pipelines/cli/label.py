@@ -7,7 +7,7 @@ from typing import Annotated
 import typer
 
 from nextscale.infra.system.terminal_text import printable
-from nextscale.pipelines.cli.options import HomeOption
+from nextscale.pipelines.cli.arguments.options import HomeOption
 
 
 def label(

@@ -59,7 +59,7 @@ from nextscale.pipelines.cli import (
     trace,
     up,
 )
-from nextscale.pipelines.cli.output_file import NothingWritten
+from nextscale.pipelines.cli.arguments.output_file import NothingWritten
 
 INTERRUPTED = 130
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any
 
 from nextscale.infra.system.terminal_text import printable
 from nextscale.jobs.common.fingerprints.shipped_models import shipped_models
-from nextscale.pipelines.cli.options import HomeOption, JsonOption
+from nextscale.pipelines.cli.arguments.options import HomeOption, JsonOption
 
 if TYPE_CHECKING:
     from nextscale.pipelines.workspace.models.stored_model import StoredModel

@@ -19,8 +19,14 @@ from nextscale.infra.families import (
     BASE_FAMILY,
     FAMILY_SPECS,
 )
-from nextscale.pipelines.cli.options import FitOption, HomeOption, JsonOption, RecipeOption, SetOption
-from nextscale.pipelines.cli.plan_memory import hardware_for, plan_memory
+from nextscale.pipelines.cli.arguments.options import (
+    FitOption,
+    HomeOption,
+    JsonOption,
+    RecipeOption,
+    SetOption,
+)
+from nextscale.pipelines.cli.formatting.plan_memory import hardware_for, plan_memory
 from nextscale.pipelines.workspace.work_estimate import recipe_work as recipe_work
 
 if TYPE_CHECKING:

@@ -11,7 +11,7 @@ from typing import Annotated
 import typer
 
 from nextscale.infra.system.terminal_text import printable
-from nextscale.pipelines.cli.options import (
+from nextscale.pipelines.cli.arguments.options import (
     FitOption,
     HomeOption,
     JsonOption,

@@ -13,8 +13,7 @@ import typer
 import nextscale
 from nextscale.infra.errors import UserError
 from nextscale.pipelines.api.conservation import broken_links as broken_links
-from nextscale.pipelines.cli.compare import _print_comparison
-from nextscale.pipelines.cli.options import (
+from nextscale.pipelines.cli.arguments.options import (
     FitOption,
     HomeOption,
     JsonOption,
@@ -23,6 +22,7 @@ from nextscale.pipelines.cli.options import (
     UnsetOption,
     require_family,
 )
+from nextscale.pipelines.cli.compare import _print_comparison
 
 if TYPE_CHECKING:
     from collections.abc import Sequence
@@ -151,7 +151,7 @@ def run(
     """
     require_family(family)
     if folder is not None:
-        from nextscale.pipelines.cli.run_folder import plan_folder_run
+        from nextscale.pipelines.cli.arguments.run_folder import plan_folder_run
 
         recipe, settings = plan_folder_run(folder, family, recipe, home, settings or [])
     elif family:
@@ -216,7 +216,7 @@ def _run(
     if as_json:
         print(json.dumps(_to_json(made)))
     else:
-        from nextscale.pipelines.cli.summary import print_summary
+        from nextscale.pipelines.cli.formatting.summary import print_summary
 
         if verbose:
             _print_everything(made)
@@ -226,7 +226,7 @@ def _run(
 
 def _print_everything(made: RunResult) -> None:
     from nextscale.pipelines.api.console import make_console, stage_table
-    from nextscale.pipelines.cli.metrics_table import print_metrics, read_metrics
+    from nextscale.pipelines.cli.formatting.metrics_table import print_metrics, read_metrics
 
     results = made.outputs
     make_console().print(stage_table(results))

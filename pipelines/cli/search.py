@@ -8,7 +8,7 @@ from typing import Annotated
 import typer
 
 from nextscale.infra.system.terminal_text import printable
-from nextscale.pipelines.cli.options import HomeOption, WhereOption, parse_where
+from nextscale.pipelines.cli.arguments.options import HomeOption, WhereOption, parse_where
 
 
 def search(

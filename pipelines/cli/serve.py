@@ -12,8 +12,8 @@ from typing import Annotated, Literal, NoReturn
 
 import typer
 
-from nextscale.pipelines.cli.generate_options import Dtype, Step
-from nextscale.pipelines.cli.options import HomeOption, ModelOption, StageOption
+from nextscale.pipelines.cli.arguments.generate_options import Dtype, Step
+from nextscale.pipelines.cli.arguments.options import HomeOption, ModelOption, StageOption
 from nextscale.pipelines.cli.up import LOOPBACK, require_free, share_token
 
 

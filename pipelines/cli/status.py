@@ -10,7 +10,7 @@ from datetime import timedelta
 from typing import TYPE_CHECKING, Any
 
 from nextscale.pipelines.api.suggested_commands import command
-from nextscale.pipelines.cli.options import HomeOption, JsonOption
+from nextscale.pipelines.cli.arguments.options import HomeOption, JsonOption
 
 if TYPE_CHECKING:
     from nextscale.assets.home.project import Project
@@ -48,7 +48,7 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
     from nextscale.assets.home.running_jobs import find_running_jobs
     from nextscale.jobs.ingest.sources.discover import inventories
     from nextscale.pipelines.api.announcements import describe_training_caveats, explain_stale_outputs
-    from nextscale.pipelines.cli.metrics_table import print_metrics, read_metrics
+    from nextscale.pipelines.cli.formatting.metrics_table import print_metrics, read_metrics
     from nextscale.pipelines.workspace.data.correction_warnings import read_correction_warnings
     from nextscale.pipelines.workspace.home import resume
     from nextscale.pipelines.workspace.running import mark_running

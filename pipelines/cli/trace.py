@@ -8,7 +8,7 @@ from typing import Annotated
 
 import typer
 
-from nextscale.pipelines.cli.options import HomeOption, JsonOption
+from nextscale.pipelines.cli.arguments.options import HomeOption, JsonOption
 
 _WIDEST = 10_000
 """The console width in columns: so large that the terminal wraps long lines, instead of rich."""
@@ -46,7 +46,7 @@ def trace(
     """
     from nextscale.assets.lineage.forget import checkpoints_before
     from nextscale.pipelines.api.console import make_console
-    from nextscale.pipelines.cli.lineage import to_json, to_trees
+    from nextscale.pipelines.cli.formatting.lineage import to_json, to_trees
     from nextscale.pipelines.workspace.data.correction_warnings import read_correction_warnings
     from nextscale.pipelines.workspace.home import resume
     from nextscale.pipelines.workspace.lineage import trace_lineage

@@ -19,7 +19,7 @@ from typing import Annotated
 import typer
 
 from nextscale.infra.errors import UserError
-from nextscale.pipelines.cli.options import HomeOption, SetOption
+from nextscale.pipelines.cli.arguments.options import HomeOption, SetOption
 
 LOOPBACK = "127.0.0.1"
 

@@ -16,8 +16,8 @@ from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
 from nextscale.infra.outputs.manifest import read_table
 from nextscale.jobs.reinforce.settings import COMPARISON, TRAINING, USED_IMAGES
+from nextscale.pipelines.cli.formatting.summary import print_summary
 from nextscale.pipelines.cli.main import main
-from nextscale.pipelines.cli.summary import print_summary
 from nextscale.pipelines.pages.app import create_app, open_site
 from nextscale.pipelines.workspace.home import resume
 

@@ -13,7 +13,7 @@ import nextscale
 from nextscale.infra.errors import UserError
 from nextscale.infra.outputs.manifest import read_manifest, read_table
 from nextscale.jobs.reinforce.settings import COMPARISON, TRAINING
-from nextscale.pipelines.cli.summary_rewards import reward_lines
+from nextscale.pipelines.cli.formatting.summary_rewards import reward_lines
 
 pytestmark = pytest.mark.usefixtures("ray_session")
 

@@ -23,7 +23,7 @@ from nextscale.jobs.ingest.sources.survey.proposal import Proposal
 from nextscale.jobs.ingest.sources.survey.reading import UNIFIED_FAMILIES, name_part, recognise_folder
 from nextscale.jobs.ingest.sources.survey.scan import scan, tree_of
 from nextscale.jobs.ingest.sources.survey.setting import Setting, flow_yaml
-from nextscale.pipelines.cli.inspect_collection import describe_records
+from nextscale.pipelines.cli.formatting.inspect_collection import describe_records
 from nextscale.pipelines.pages.data.pictures import SMALL
 
 _DESCRIPTIONS = {

@@ -19,7 +19,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.jobs.train.progress import running_trainings
 from nextscale.jobs.train.stopping import ask_to_stop
-from nextscale.pipelines.cli.output_file import require_new_folder
+from nextscale.pipelines.cli.arguments.output_file import require_new_folder
 from nextscale.pipelines.pages.common.home_models import find_home_model, open_for_request
 from nextscale.pipelines.pages.common.snapshot import Snapshot
 from nextscale.pipelines.pages.data.thresholds import _form

@@ -25,7 +25,7 @@ from nextscale.jobs.generate.generator import sample_seeds
 from nextscale.jobs.reinforce.compare import SCORES, measure_change, run
 from nextscale.jobs.reinforce.settings import COMPARISON, CompareSettings, Reinforcement, ReinforceSettings
 from nextscale.pipelines.api.build import RunResult
-from nextscale.pipelines.cli.summary_rewards import reward_lines
+from nextscale.pipelines.cli.formatting.summary_rewards import reward_lines
 
 pytestmark = pytest.mark.integration
 

@@ -8,7 +8,7 @@ from nextscale.assets.graph import job_assets
 from nextscale.assets.stage_result import StageResult
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.pipelines.api.build import RunResult
-from nextscale.pipelines.cli.summary import print_summary
+from nextscale.pipelines.cli.formatting.summary import print_summary
 from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
 from nextscale.pipelines.workspace.data.flows import find_flows
 
@@ -32,7 +32,9 @@ def summarise(tmp_path, capsys, monkeypatch):
                 for key, one in counts.items()
                 if key != without
             ]
-        monkeypatch.setattr("nextscale.pipelines.cli.summary._VLM_LIMITS", {})  # No output has a manifest.
+        monkeypatch.setattr(
+            "nextscale.pipelines.cli.formatting.summary._VLM_LIMITS", {}
+        )  # No output has a manifest.
         print_summary(RunResult(str(tmp_path), recipe, outputs, [], []), 1, verbose)
         return capsys.readouterr().out
 

@@ -12,7 +12,11 @@ from nextscale.jobs.train.document_losses import DocumentLoss
 from nextscale.jobs.train.family_losses import Source
 from nextscale.jobs.train.held_out_watch import HeldOutWatch
 from nextscale.pipelines.api.build import RunResult
-from nextscale.pipelines.cli.summary_held_out import describe_learning, describe_rises, read_watched_stages
+from nextscale.pipelines.cli.formatting.summary_held_out import (
+    describe_learning,
+    describe_rises,
+    read_watched_stages,
+)
 from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
 
 RECIPE = load_recipe(DEMO_RECIPE)

@@ -3,7 +3,7 @@
 import pytest
 
 from nextscale.infra.errors import UserError
-from nextscale.pipelines.cli.output_file import require_new_folder
+from nextscale.pipelines.cli.arguments.output_file import require_new_folder
 
 
 @pytest.mark.parametrize("out", ["link", "link/below"])

@@ -184,7 +184,7 @@ def test_examples_work_with_the_recipe_that_they_are_shown_for(read, tmp_path, m
     shutil.copytree(tmp_path / "edits", tmp_path / "pairs")
     shutil.copytree(tmp_path / "edits", tmp_path / "data/edits")
     monkeypatch.chdir(tmp_path)
-    options = (ROOT / "pipelines/cli/options.py").read_text()
+    options = (ROOT / "pipelines/cli/arguments/options.py").read_text()
     general = re.search(r"one recipe setting.*?`(.*?)`", options)[1]
     examples = {*find_examples(), *((name, (general,)) for name in LAST_STAGES)}
     assert len(examples) > 20

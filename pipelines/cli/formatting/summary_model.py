@@ -14,7 +14,7 @@ from nextscale.jobs.train.so_far import name_of
 from nextscale.pipelines.api.first_samples import sample_grid_of
 from nextscale.pipelines.api.result_lines import describe_training, format_count
 from nextscale.pipelines.api.suggested_commands import shorten_path
-from nextscale.pipelines.cli.summary_families import describe_families, list_task_commands
+from nextscale.pipelines.cli.formatting.summary_families import describe_families, list_task_commands
 
 if TYPE_CHECKING:
     from nextscale.assets.planner.plan import StageResult

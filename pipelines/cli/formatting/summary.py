@@ -16,16 +16,16 @@ from nextscale.pipelines.api.console import (
     title,
 )
 from nextscale.pipelines.api.suggested_commands import command, shorten_path
-from nextscale.pipelines.cli.summary_counts import describe_counts, print_counts
-from nextscale.pipelines.cli.summary_families import OWN_IMAGE
-from nextscale.pipelines.cli.summary_held_out import (
+from nextscale.pipelines.cli.formatting.summary_counts import describe_counts, print_counts
+from nextscale.pipelines.cli.formatting.summary_families import OWN_IMAGE
+from nextscale.pipelines.cli.formatting.summary_held_out import (
     WatchedStage,
     describe_learning,
     describe_rises,
     read_watched_stages,
 )
-from nextscale.pipelines.cli.summary_model import TrainingSummary, last_trained, tokenizer_lines
-from nextscale.pipelines.cli.summary_rewards import reward_lines
+from nextscale.pipelines.cli.formatting.summary_model import TrainingSummary, last_trained, tokenizer_lines
+from nextscale.pipelines.cli.formatting.summary_rewards import reward_lines
 from nextscale.pipelines.workspace.recipes.fit_finetune import has_placeholder
 
 if TYPE_CHECKING:
