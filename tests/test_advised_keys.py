@@ -9,9 +9,9 @@ import pytest
 import yaml
 
 from nextscale.jobs.common.recipe import Recipe
+from nextscale.pipelines.workspace.recipes.drafting import list_shipped_files
 
 ROOT = Path(__file__).parents[1]
-RECIPES = ROOT / "pipelines/recipes"
 SCHEMA = Recipe.model_json_schema()
 
 VARIABLE = r"\{\}|<\w+>|[A-Z]+|\*"
@@ -25,14 +25,14 @@ ERRORS = ("UserError", "SharedError", "ValueError", "Notice")
 @cache
 def read_names(recipe):
     """Return the keys of a shipped recipe's stages and levels, such as `stages.sft`."""
-    values = yaml.load((RECIPES / f"{recipe}.yaml").read_text(), yaml.CSafeLoader)
+    values = yaml.load(list_shipped_files()[recipe].read_text(), yaml.CSafeLoader)
     return {f"{section}.{name}" for section in ("stages", "levels") for name in values.get(section) or ()}
 
 
 @cache
 def compile_stage_pattern():
     """Build a pattern for the names of the shipped stages, where they cannot be ordinary words."""
-    keys = set().union(*(read_names(path.stem) for path in RECIPES.glob("*.yaml")))
+    keys = set().union(*map(read_names, list_shipped_files()))
     names = "|".join(key.partition(".")[2] for key in keys if key.startswith("stages."))
     return re.compile(
         rf"\bpretrain_\w+|(?<=training/)(?:{names})\b|(?<=packs/)(?:{names})\b|\b(?:{names})(?=/[0-9a-f]{{8}})"
@@ -58,7 +58,7 @@ def exists(parts, node):
 
 def find_faults(message, is_help=False):
     """Yield a message's unknown keys and fixed names. In a command's help, only keys are checked."""
-    named = [one for one in re.findall(r"--recipe ([\w-]+)", message) if (RECIPES / f"{one}.yaml").exists()]
+    named = [one for one in re.findall(r"--recipe ([\w-]+)", message) if one in list_shipped_files()]
     own = set().union(*map(read_names, named))
     for key in KEY.findall(message):
         section, name, *_ = parts = key.split(".")

@@ -33,8 +33,8 @@ from nextscale.jobs.train.start import overwrite
 from nextscale.model.tokenizer import ImageTokenizer
 from nextscale.model.transformer.generate import generate
 from nextscale.model.transformer.layout import ImagePart
+from nextscale.pipelines.workspace.recipes.drafting import list_shipped_files
 
-RECIPES = Path(__file__).parents[2] / "pipelines" / "recipes"
 TOKENIZER, TOKENS, TRANSFORMER = "tokenizer/joint", "tokens/t2i", "training/pretrain"
 PHASES = {
     "tokenizer": "checkpoints",
@@ -55,7 +55,7 @@ class Pipeline:
 
     def __init__(self, name: str, seed: int, source: Path, folder: Path, classes: Sequence[str]) -> None:
         self._folder, self._home, self.classes = folder, folder / "home", classes
-        file = str(RECIPES / f"{name}.yaml")
+        file = str(list_shipped_files()[name])
         self._quarter = read_recipe(file).stages["pretrain"].steps // QUARTERS
         changes = [f"sources.t2i.uri={source}", f"seed={seed}", f"stages.pretrain.keep_every={self._quarter}"]
         self.recipe = read_recipe(file, changes)

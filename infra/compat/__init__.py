@@ -1,4 +1,5 @@
 """Support for data that earlier releases stored or submitted. You can skip it on a first reading.
 
-The only module is `job_names`, which `infra.job.load_job` uses to find jobs whose modules were renamed.
+`infra.job.load_job` uses `job_names` to find jobs whose modules were renamed. The reader of YAML files uses
+`moved_recipes` to find a shipped recipe by its earlier path.
 """

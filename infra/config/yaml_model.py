@@ -19,6 +19,7 @@ import yaml
 from pydantic import BaseModel, ValidationError
 from pydantic_core import ErrorDetails
 
+from nextscale.infra.compat.moved_recipes import follow_recipe_move
 from nextscale.infra.config import safe_yaml
 from nextscale.infra.config.safe_yaml import copy_values
 from nextscale.infra.errors import UserError
@@ -136,7 +137,7 @@ def _refuse_bad_keys(node: yaml.Node | None, path: str) -> None:
 
 def _read(path: str) -> str:
     try:
-        with open(path, "rb") as file:
+        with open(follow_recipe_move(path), "rb") as file:
             data = file.read(safe_yaml.MAX_BYTES + 1)
         if len(data) > safe_yaml.MAX_BYTES:
             line = data.count(b"\n") + 1

@@ -234,12 +234,12 @@ def _missing_example_folder(name: str | None, recipe: Recipe) -> str | None:
     """
     from nextscale.infra.config import safe_yaml
     from nextscale.jobs.common.recipe.merge import get_value
-    from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
+    from nextscale.pipelines.workspace.recipes.drafting import list_shipped_files
 
     folder = getattr(recipe.sources.t2i, "uri", None)
     if not (folder and name) or BASE_FAMILY in recipe.expected or os.path.exists(folder):
         return None
-    files = (safe_yaml.load_stored(path.read_bytes()) for path in SHIPPED.glob("*.yaml"))
+    files = (safe_yaml.load_stored(path.read_bytes()) for path in list_shipped_files().values())
     examples = (get_value(values, "sources.t2i.uri") for values in files)
     return next((one for one in examples if one and os.path.abspath(one) == folder), None)
 

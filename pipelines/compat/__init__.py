@@ -3,8 +3,7 @@
 Skip this package on a first reading. Its modules are these:
 
 - `earlier_layers` infers the layers of a home that has stored none, with the files of `shipped_recipes`.
-  `earlier_defaults` keeps the home's older defaults. `workspace/recipes/drafting.py` calls
-  both.
+  `earlier_defaults` keeps the home's older defaults. `workspace/recipes/drafting.py` calls both.
 - `earlier_commands` recognises a command that the home ran under an earlier release.
   `workspace/recipes/fit.py` calls it.
 - `unrecorded_models` infers the recipe and tokenizer of a model whose provenance was never recorded.

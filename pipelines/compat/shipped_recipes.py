@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from nextscale.assets.home.history.layers import RecipeFile
+from nextscale.infra.compat.moved_recipes import follow_recipe_move
 from nextscale.infra.config import safe_yaml
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.merge import make_settings
@@ -57,7 +58,7 @@ def read_earlier_recipe(folder: Path, name: str, stored: Recipe | None) -> Recip
     """
     path = folder / "format-2" / f"{name}.yaml"
     # A recipe gets a file in `format-2/` before it changes in anything but its format.
-    path = path if path.exists() else folder / f"{name}.yaml"
+    path = path if path.exists() else Path(follow_recipe_move(str(folder / f"{name}.yaml")))
     text = re.sub(r"(?m)^format: 3\b", "format: 2", path.read_text(encoding="utf-8"))
     kept = _find_kept_values(name, stored) if stored else {}
     older = folder / "format-1" / f"{name}.yaml" if stored and stored.format == 1 else None

@@ -16,7 +16,7 @@ from nextscale.assets.partitions import partition_keys
 from nextscale.infra.outputs.manifest import digest
 from nextscale.jobs.common.fingerprints.places import as_compared
 from nextscale.jobs.common.recipe import read_recipe
-from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
+from nextscale.pipelines.workspace.recipes.drafting import list_shipped_files
 
 
 def record(release):
@@ -39,7 +39,7 @@ def of_asset(asset, recipe):
 if __name__ == "__main__":
     recipes = {
         file.stem: read_recipe(str(file), list_required_settings(file.stem))
-        for file in sorted(SHIPPED.glob("*.yaml"))
+        for file in list_shipped_files().values()
     }
     found = {
         name: of_sources(recipe) | {asset.key: of_asset(asset, recipe) for asset in job_assets(recipe)}
@@ -49,4 +49,4 @@ if __name__ == "__main__":
         file.write(json.dumps(found, indent=1) + "\n")
     with tarfile.open(Path(__file__).with_name(f"shipped-{__version__}.tar.xz"), "x:xz") as archive:
         for name in recipes:
-            archive.add(SHIPPED / f"{name}.yaml", f"{name}.yaml")
+            archive.add(list_shipped_files()[name], f"{name}.yaml")

@@ -35,7 +35,7 @@ from nextscale.jobs.generate.serve.deployment import Replica
 from nextscale.pipelines.cli.main import app as command_line
 from nextscale.pipelines.definitions import build_definitions
 from nextscale.pipelines.pages.app import create_app, open_site
-from nextscale.pipelines.project import DEMO_RECIPE
+from nextscale.pipelines.workspace.recipes.drafting import list_shipped_files
 
 RECORD = Path(__file__).with_name("interface.json")
 LAYERS = ("assets", "infra", "jobs", "model", "pipelines")
@@ -289,7 +289,7 @@ def _plain(section: BaseModel) -> dict[str, Any]:
 def dagster_names(home: Path) -> Interface:
     """The assets, checks, jobs, sensors and schedules of each shipped recipe."""
     found: Interface = {}
-    for file in sorted(Path(DEMO_RECIPE).parent.glob("*.yaml")):
+    for file in list_shipped_files().values():
         project = Project(read_recipe(str(file), list_required_settings(file.stem)), str(home))
         definitions = build_definitions(lambda project=project: project)
         graph = definitions.resolve_asset_graph()

@@ -1,8 +1,8 @@
 """Resolve a model's name to its files, for recipes and jobs.
 
 A name refers to a shipped model, a folder, a finished output, or a Hugging Face repository. Commands, the web
-UI and the server also accept the names of a home's models, which `pipelines/workspace/models/resolve.py` resolves.
-This module imports torch and downloads weights only when weights are requested.
+UI and the server also accept the names of a home's models, which `pipelines/workspace/models/resolve.py`
+resolves. This module imports torch and downloads weights only when weights are requested.
 """
 
 from __future__ import annotations

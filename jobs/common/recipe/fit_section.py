@@ -1,6 +1,7 @@
 """Define the recipe's `fit` section, which says how the recipe adapts to a machine and to its data.
 
-`pipelines/workspace/recipes/fit.py` applies the section. The recipe that results has the fitted values and no `fit`.
+`pipelines/workspace/recipes/fit.py` applies the section. The recipe that results has the fitted values and
+no `fit`.
 """
 
 from __future__ import annotations

@@ -17,6 +17,7 @@ from pathlib import Path
 from nextscale.assets.home.history.fit import Fit
 from nextscale.assets.home.history.layers import HomeLayers, Layers, RecipeFile, read_layers
 from nextscale.assets.home.history.recipes import read_archived, recipe_id
+from nextscale.infra.compat.moved_recipes import RECIPE_FOLDERS, follow_recipe_move
 from nextscale.infra.config import yaml_model
 from nextscale.infra.config.settings import resolve_home
 from nextscale.infra.errors import UserError
@@ -45,7 +46,13 @@ _UNFITTED = "this home began without a fit"
 
 def shipped_recipes() -> Iterator[str]:
     """Return the names of the recipes that come with the package, in alphabetical order."""
-    return (path.stem for path in sorted(SHIPPED.glob("*.yaml")))
+    return iter(list_shipped_files())
+
+
+def list_shipped_files() -> dict[str, Path]:
+    """Return the file of each recipe that comes with the package, by name and in alphabetical order."""
+    files = (path for folder in ("", *RECIPE_FOLDERS) for path in (SHIPPED / folder).glob("*.yaml"))
+    return {path.stem: path for path in sorted(files, key=lambda path: path.name)}
 
 
 def draft(home: str | None, recipe: str | None, overrides: list[str] | None = None) -> Workspace:
@@ -154,13 +161,14 @@ def finish_draft(started: Draft) -> Workspace:
 
 def _start_from_file(home: str, recipe: str, stored: Workspace | None, known: HomeLayers) -> Draft:
     """Start a draft from a user's file, or from a shipped recipe as the home first ran it."""
-    names = list(shipped_recipes())
-    if recipe in names:  # A shipped recipe takes precedence over a file of the same name.
-        shipped, path = recipe, str(SHIPPED / f"{recipe}.yaml")
-    elif os.path.isfile(recipe):
-        is_shipped = Path(recipe).resolve().parent == SHIPPED.resolve()
-        shipped, path = Path(recipe).name * is_shipped, recipe
+    files = list_shipped_files()
+    if recipe in files:  # A shipped recipe takes precedence over a file of the same name.
+        shipped, path = recipe, str(files[recipe])
+    elif os.path.isfile(path := follow_recipe_move(recipe)):
+        is_shipped = Path(path).resolve() in (one.resolve() for one in files.values())
+        shipped = Path(path).name * is_shipped
     else:
+        names = sorted(files, key=lambda name: files[name].parent != SHIPPED)
         fix = f"Use a YAML file, or the name of a shipped recipe: {', '.join(names)}"
         raise UserError("no such recipe", recipe, fix)
     file = known.shipped.get(shipped) or RecipeFile(path=path, text=yaml_model._read(path))
@@ -174,8 +182,8 @@ def _start_from_file(home: str, recipe: str, stored: Workspace | None, known: Ho
 
 def _read_shipped(name: str) -> RecipeFile | None:
     """Return the installed file of a shipped recipe, or None if there is no recipe of that name."""
-    path = str(SHIPPED / f"{name}.yaml")
-    return RecipeFile(path=path, text=yaml_model._read(path)) if name in shipped_recipes() else None
+    path = list_shipped_files().get(name)
+    return RecipeFile(path=str(path), text=yaml_model._read(str(path))) if path else None
 
 
 def _restore(stored: Workspace, known: HomeLayers) -> Draft:

@@ -13,7 +13,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.jobs.common.recipe.merge import Setting
 from nextscale.pipelines.workspace.home import Workspace, was_begun
-from nextscale.pipelines.workspace.recipes.drafting import SHIPPED, finish_draft, start_draft
+from nextscale.pipelines.workspace.recipes.drafting import finish_draft, list_shipped_files, start_draft
 from nextscale.pipelines.workspace.recipes.fit import apply_fit, describe_fit
 from nextscale.pipelines.workspace.recipes.recipe_draft import Draft
 from nextscale.pipelines.workspace.recipes.recipe_values import RecipeValue, format_short_recipe, list_values
@@ -63,8 +63,8 @@ def explain_recipe(
 
 def _describe_edition(draft: Draft) -> list[str]:
     """Return a note if the home keeps a shipped recipe whose values have changed since, else nothing."""
-    text, installed = draft.layers.file.text, SHIPPED / Path(draft.layers.file.path).name
-    if not installed.is_file() or all(one.text != text for one in draft.known.shipped.values()):
+    text, installed = draft.layers.file.text, list_shipped_files().get(Path(draft.layers.file.path).stem)
+    if installed is None or all(one.text != text for one in draft.known.shipped.values()):
         return []
     today = Draft(draft.home, Layers(file=RecipeFile(path=str(installed), text=installed.read_text("utf-8"))))
     if today.written | {"format": None} == draft.written | {"format": None}:

@@ -123,7 +123,7 @@ def test_a_new_home_gets_its_fit_if_a_setting_repeats_a_value(name, setting):
 @pytest.mark.parametrize("command", FITTED, ids=" ".join)
 def test_a_copy_of_a_shipped_recipe_runs_as_its_name_does(command, has_gpu):
     name, *own = command
-    shutil.copy(SHIPPED / f"{name}.yaml", "mine.yaml")
+    shutil.copy(drafting.list_shipped_files()[name], "mine.yaml")
     named, copied = (read(one, IMAGES, *own, has_gpu=has_gpu) for one in (name, "mine.yaml"))
     assert (copied.recipe, copied.fit_note) == (named.recipe, named.fit_note)
     assert named.recipe != read(name, IMAGES, *own, "fit=null", has_gpu=has_gpu).recipe

@@ -17,7 +17,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.notices import Notice
 from nextscale.jobs.common.recipe import read_recipe
 from nextscale.pipelines.workspace.home import Workspace
-from nextscale.pipelines.workspace.recipes.drafting import SHIPPED, shipped_recipes
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED, list_shipped_files, shipped_recipes
 from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 
 ROOT = Path(__file__).parents[3]
@@ -153,7 +153,7 @@ def test_the_hint_to_pad_works_for_an_inherited_level(read):
 def find_examples():
     """Yield each command with `--set` that names a shipped recipe, or that is in a help text."""
     helps = sorted((ROOT / "pipelines/cli").glob("*.py"))
-    pages = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md")), *sorted(SHIPPED.glob("*.yaml"))]
+    pages = [ROOT / "README.md", *sorted((ROOT / "docs").rglob("*.md")), *list_shipped_files().values()]
     for path in [
         *helps,
         *(page for page in pages if page.name not in ("recipe.md", "commands.md", "api.md")),

@@ -33,8 +33,9 @@ def as_in_an_editor(text):
 def test_the_schema_accepts_a_shipped_recipe(file):
     text = file.read_text(encoding="utf-8")
     Draft202012Validator(SCHEMA).validate(as_in_an_editor(text))
-    if file.parent == RECIPES:
-        assert text.startswith("# yaml-language-server: $schema=recipe.schema.json\n")
+    if file.parent.name in ("recipes", "shipped-models", "studies"):
+        schema = text.splitlines()[0].removeprefix("# yaml-language-server: $schema=")
+        assert (file.parent / schema).resolve() == (RECIPES / "recipe.schema.json").resolve()
 
 
 @pytest.mark.parametrize(

@@ -1,4 +1,4 @@
-# yaml-language-server: $schema=recipe.schema.json
+# yaml-language-server: $schema=../recipe.schema.json
 # cifar-10.yaml with the paper's architecture: dual codebook, residual inputs, one head, self-correction.
 #
 #     curl -O https://www.cs.toronto.edu/~kriz/cifar-10-binary.tar.gz

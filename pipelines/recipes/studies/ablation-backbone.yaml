@@ -1,4 +1,4 @@
-# yaml-language-server: $schema=recipe.schema.json
+# yaml-language-server: $schema=../recipe.schema.json
 # The paper's Figure 9 and Table 1 at small scale, with a published language model. One variant has two
 # output heads, and in the other, a quarter of the mixture is text. The run downloads 270 MB, and stores
 # 15 models of 540 MB each.

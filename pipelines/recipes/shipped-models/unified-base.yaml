@@ -1,4 +1,4 @@
-# yaml-language-server: $schema=recipe.schema.json
+# yaml-language-server: $schema=../recipe.schema.json
 # One round of training the base model for all four tasks, on the data that bench/base/write_data.py computes.
 #
 #     python -m bench.base.train DATASETS ./data ./home-1 ./model-1

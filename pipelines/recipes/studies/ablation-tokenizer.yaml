@@ -1,4 +1,4 @@
-# yaml-language-server: $schema=recipe.schema.json
+# yaml-language-server: $schema=../recipe.schema.json
 # The paper's Figure 8 at small scale: does a transformer learn faster on codes with a semantic branch?
 #
 #     nextscale run --recipe ablation-tokenizer --home ./tokenizers

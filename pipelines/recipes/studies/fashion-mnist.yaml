@@ -1,4 +1,4 @@
-# yaml-language-server: $schema=recipe.schema.json
+# yaml-language-server: $schema=../recipe.schema.json
 # Fashion-MNIST (Zalando Research, MIT licence): 60,000 grey product photographs of 28x28 pixels, in ten classes.
 #
 #     python -m bench.data.fashion_data /usr/share/datasets/fashion-mnist ./fashion-mnist     # idx files to Parquet

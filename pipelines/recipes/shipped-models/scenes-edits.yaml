@@ -1,4 +1,4 @@
-# yaml-language-server: $schema=recipe.schema.json
+# yaml-language-server: $schema=../recipe.schema.json
 # Continues `builtin` on edits and descriptions. docs/results/ablations.md explains why `builtin` is poor at them.
 #
 #     nextscale run --recipe scenes-edits --home ./edits

@@ -1,24 +1,24 @@
-# yaml-language-server: $schema=recipe.schema.json
-# Continues the model of scenes-edits.yaml on crowded scenes, so that it learns which shape an instruction
-# refers to. scenes-moves.yaml continues the resulting model.
+# yaml-language-server: $schema=../recipe.schema.json
+# Continues the model of scenes-crowded.yaml on new edits, half of them moves. The result is shipped as `scenes`.
 #
-#     nextscale export --home ./edits -o ./scenes-edits
-#     nextscale run --recipe scenes-crowded --home ./crowded
+#     nextscale export --home ./crowded -o ./scenes-crowded
+#     nextscale run --recipe scenes-moves --home ./crowded     # the same home already has most of the data
+#     nextscale export --home ./crowded -o my-model
 
 format: 3
-name: scenes-crowded
+name: scenes-moves
 seed: 0
 
 sources:
   t2i: {kind: scenes, count: 10000, hold_out: true, seed: 50, groups: 0.25}
   edit:
     kind: scene_edits
-    count: 22000
+    count: 15000
     hold_out: true
-    seed: 51
+    seed: 61
     wrong: 0
     crowded: true
-    tasks: {add: 3.5, recolour: 5.5, move: 6, remove: 4.5, replace: 0.4, background: 0.1}
+    tasks: {add: 3.3, recolour: 4, move: 10.5, remove: 1.8, replace: 0.3, background: 0.1}
   video: {kind: scene_videos, count: 120, hold_out: true, seed: 53, only: object}
   understanding:
     target: nextscale.jobs.scenes.source:dialogues
@@ -62,7 +62,7 @@ levels:
     max_frames: 3
 
 tokenizer:
-  pretrained: ./scenes-edits
+  pretrained: ./scenes-crowded
 
 tokens:
   self_correction:
@@ -79,52 +79,38 @@ model:
   separate_heads: true
 
 stages:
-  find:                 # trains on questions only, because the image loss would outweigh the loss of their short answers
-    start_from: ./scenes-edits/transformer
+  moves:
+    start_from: ./scenes-crowded/transformer
     level: demo
-    steps: 400
-    packs_per_step: 2
-    workers: 1
-    mixture: {understanding: 1}
-    dialogue: true
-    optimizer: muon
-    learning_rate: 2e-3
-    decay: 0
-    packing:
-      max_tokens: 1280
-      fill: 1.0
-  crowded:
-    level: demo
-    steps: 5600
+    steps: 3400
     packs_per_step: 2
     workers: 1
     mixture:
-      t2i: 0.19
-      understanding: 0.12
-      edit: 0.665
+      t2i: 0.2
+      understanding: 0.06
+      edit: 0.715
       video: 0.017
       thinking: 0.008
     dialogue: true
     optimizer: muon
-    learning_rate: 2e-3
+    learning_rate: 1.2e-3
     final_learning_rate: 0.02
-    decay: 0.7
+    decay: 0.9
     scale_reweight: 0.8
     caption_dropout: 0.04
     checkpoint_every: 250
-    keep_every: 1000
     packing:
       max_tokens: 1280
       fill: 1.0
       repeats: {video: 5}
 
 evaluation:
-  stages: [crowded]
+  stages: [moves]
   prompts: 1000         # random prompts, and some about the combinations that were held out
   samples_per_prompt: 1
   sampling:
     guidance: 1.3
-    temperature: 0.8
+    temperature: 0.3
     final_temperature: 0.1
     text_temperature: 0.3   # low, because descriptions must be correct, not varied
 

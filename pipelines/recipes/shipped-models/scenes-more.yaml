@@ -1,23 +1,26 @@
-# yaml-language-server: $schema=recipe.schema.json
-# The last training of the shipped model `builtin`: stories, and two groups of shapes in one image.
+# yaml-language-server: $schema=../recipe.schema.json
+# Trains the shipped model `builtin` for one more hour on one core, on new scenes: mostly edits and descriptions.
 #
-#     nextscale run --recipe scenes-stories --home ./stories
-#     nextscale export --home ./stories -o my-model
+#     nextscale run --recipe scenes-more --home ./more
+#     nextscale export --home ./more -o my-model
+#
+# `builtin` has already been trained with this recipe, and then with scenes-stories.yaml. To train on scenes
+# that it has not seen, change the seeds of the sources.
 
 format: 3
-name: scenes-stories
+name: scenes-more
 seed: 0
 
 sources:
-  t2i: {kind: scenes, count: 11000, hold_out: true, seed: 30, groups: 0.35}
+  t2i: {kind: scenes, count: 20000, hold_out: true, seed: 20}
   edit:
     kind: scene_edits
-    count: 5000
+    count: 20000
     hold_out: true
-    seed: 31
+    seed: 21
     wrong: 0
     tasks: {add: 5, recolour: 5, move: 5, remove: 3, replace: 1, background: 1}
-  video: {kind: scene_videos, count: 700, hold_out: true, seed: 33, only: object}
+  video: {kind: scene_videos, count: 100, hold_out: true, seed: 23}
 
 curation:
   t2i:
@@ -32,8 +35,8 @@ curation:
       max_colour_difference: 4
   understanding:        # an image, followed by its caption or by questions and answers about it
     rewritten: 0
-    knowledge: 0.04
-    inverted: 0.3
+    knowledge: 0.1
+    inverted: 0.9
     text_rich: null
   edit:
     met: 0              # keeps all edits: the source already has the tasks in the right proportions
@@ -42,7 +45,7 @@ curation:
       max_looks_rank: 1
       max_clarity_rank: 1
   thinking:
-    share: 0.04
+    share: 0.1
 
 levels:
   small:
@@ -51,7 +54,7 @@ levels:
   demo:
     schedule: [1, 2, 3, 4, 6, 8]
     cell: 8
-    max_frames: 3
+    max_frames: 2
 
 # In a recipe of your own, write `tokenizer: {pretrained: builtin}`. The trainings below do not change the
 # tokenizer. Removing them would make the results of existing homes stale.
@@ -79,33 +82,33 @@ model:
   input_features: accumulated
 
 stages:
-  stories:
+  edits:
     start_from: builtin/transformer
     level: demo
-    steps: 1800
+    steps: 4000
     packs_per_step: 2
     workers: 1
     mixture:
-      t2i: 0.44
-      understanding: 0.09
-      edit: 0.31
-      video: 0.145
-      thinking: 0.015
+      t2i: 0.245
+      understanding: 0.17
+      edit: 0.56
+      video: 0.005
+      thinking: 0.02
     dialogue: true
-    learning_rate: 1e-3
-    warmup_steps: 50
+    learning_rate: 1.5e-3
+    warmup_steps: 100
     final_learning_rate: 0.02
     decay: 0.5
     scale_reweight: 0.5
-    checkpoint_every: 200
-    keep_every: 600     # keeps a checkpoint at this interval; the evaluation also samples from each
+    checkpoint_every: 250
+    keep_every: 1000    # keeps a checkpoint at this interval; the evaluation also samples from each
     packing:
       max_tokens: 1280
       fill: 1.0
-      repeats: {t2i: 2, understanding: 2, edit: 2, thinking: 2, video: 5}
+      repeats: {t2i: 2, understanding: 2, edit: 2, thinking: 2, video: 20}
 
 evaluation:
-  stages: [stories]
+  stages: [edits]
   prompts: 1000         # random prompts, and some about the combinations that were held out
   samples_per_prompt: 1
   sampling:

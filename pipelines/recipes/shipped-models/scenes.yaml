@@ -1,4 +1,4 @@
-# yaml-language-server: $schema=recipe.schema.json
+# yaml-language-server: $schema=../recipe.schema.json
 # The first training of the shipped model `builtin`. It uses the demo's synthetic scenes, but trains for hours
 # instead of minutes.
 #

@@ -1,4 +1,4 @@
-# yaml-language-server: $schema=recipe.schema.json
+# yaml-language-server: $schema=../recipe.schema.json
 # The shipped model `emoji`: over a thousand named emoji at 96x96 pixels, shown alone, at a given position or
 # in pairs. Training takes about one core-hour.
 #

@@ -1,4 +1,4 @@
-# yaml-language-server: $schema=recipe.schema.json
+# yaml-language-server: $schema=../recipe.schema.json
 # CIFAR-10 (Alex Krizhevsky, 2009) in half an hour on one core: colour photographs of 32x32 pixels, in ten classes.
 #
 #     curl -O https://www.cs.toronto.edu/~kriz/cifar-10-binary.tar.gz

@@ -1,4 +1,4 @@
-# yaml-language-server: $schema=recipe.schema.json
+# yaml-language-server: $schema=../recipe.schema.json
 # The training of the shipped model `scenes-v2`, from which the demo starts. It continues `scenes` on every
 # family of the demo, with the dual-codebook tokenizer of `builtin`.
 #

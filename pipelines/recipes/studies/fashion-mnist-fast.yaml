@@ -1,4 +1,4 @@
-# yaml-language-server: $schema=recipe.schema.json
+# yaml-language-server: $schema=../recipe.schema.json
 # Fashion-MNIST (Zalando Research, MIT licence) in ten minutes on one core: grey product photographs of 28x28 pixels.
 #
 #     python -m bench.data.fashion_data /usr/share/datasets/fashion-mnist ./fashion-mnist --images 20000
