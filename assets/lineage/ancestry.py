@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from functools import cache
 
 from nextscale.assets.home.locate import Place
-from nextscale.assets.lineage.home import Home, catalogue_rows, input_folders, is_first
+from nextscale.assets.lineage.home import LineageOutputs, catalogue_rows, input_folders, is_first
 from nextscale.assets.lineage.match import Among, Called, Condition, Row
 from nextscale.infra.outputs.document import format_id, parse_id
 from nextscale.jobs.ingest.sources.places import video_of
@@ -43,7 +43,7 @@ class Fate:
         return format_id(self.row["sample_id"])
 
 
-def ascend(home: Home, ids: Collection[int]) -> list[str]:
+def ascend(home: LineageOutputs, ids: Collection[int]) -> list[str]:
     """Trace sample ids back through curation, and return the sorted locations of their source records.
 
     Identical content in two locations is one sample with two records.
@@ -70,7 +70,7 @@ def ascend(home: Home, ids: Collection[int]) -> list[str]:
     return sorted(records)
 
 
-def descend(home: Home, records: Iterable[str], without: Collection[int] = ()) -> list[Fate]:
+def descend(home: LineageOutputs, records: Iterable[str], without: Collection[int] = ()) -> list[Fate]:
     """Follow source records through curation, and return their catalogue rows from every stage.
 
     The rows of the samples that were derived from these records are included.

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from typing import Literal
 
 from nextscale.assets.home.locate import Place
-from nextscale.assets.lineage.home import Home, input_folders
+from nextscale.assets.lineage.home import LineageOutputs, input_folders
 from nextscale.assets.lineage.match import Among, matching
 from nextscale.assets.lineage.reads import find_reading, list_saved_steps
 from nextscale.infra.files import storage
@@ -85,7 +85,7 @@ def format_times(count: int) -> str:
 
 
 def checkpoints_of(
-    home: Home,
+    home: LineageOutputs,
     recipe: Recipe,
     packs: Collection[str] | Mapping[str, Sequence[int]],
     sample_id: int | None = None,
@@ -156,7 +156,7 @@ def _has_prompt_from(place: Place, sample_id: int) -> bool:
     return any(matching(uri, {"sample_id": Among([sample_id])}, ["sample_id"]))
 
 
-def checkpoint(home: Home, recipe: Recipe, place: Place, link: Link = "packs") -> Checkpoint:
+def checkpoint(home: LineageOutputs, recipe: Recipe, place: Place, link: Link = "packs") -> Checkpoint:
     """Collect the lineage of a training's output: its packs, epochs, earlier stages and evaluations."""
     packs = next(iter(_packs_folders(place)), "")
     by_folder = {one.folder: one for one in home.made("training")}
@@ -178,7 +178,7 @@ def checkpoint(home: Home, recipe: Recipe, place: Place, link: Link = "packs") -
     )
 
 
-def _epochs(home: Home, recipe: Recipe | None, place: Place) -> float:
+def _epochs(home: LineageOutputs, recipe: Recipe | None, place: Place) -> float:
     """Return the number of passes that a training made over its packs.
 
     For a finished training, the number of packs comes from its own manifest, because the packs may have been

@@ -6,7 +6,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from nextscale.assets.home.forgotten_images import WITH_SEVERAL_IMAGES, read_embedded
-from nextscale.assets.lineage.home import Home, files
+from nextscale.assets.lineage.home import LineageOutputs, files
 from nextscale.infra.families import SOURCE_SPECS
 from nextscale.infra.files import storage
 from nextscale.jobs.curate.forgotten import list_embedded
@@ -24,7 +24,7 @@ class EmbeddedImage:
     location: str
 
 
-def iter_embedded_images(home: Home) -> Iterator[EmbeddedImage]:
+def iter_embedded_images(home: LineageOutputs) -> Iterator[EmbeddedImage]:
     """Yield every image that a measuring stage has listed in its column `EMBEDDED_IMAGES`."""
     stages = {SOURCE_SPECS[family].measuring_stage for family in WITH_SEVERAL_IMAGES}
     for place in (one for one in home.curated if one.asset.key in stages):
@@ -36,7 +36,7 @@ def iter_embedded_images(home: Home) -> Iterator[EmbeddedImage]:
                 yield EmbeddedImage(image["sample_id"], row["sample_id"], place.asset.family, name, location)
 
 
-def find_embedded_images(home: Home, texts: Sequence[str]) -> dict[str, list[EmbeddedImage]]:
+def find_embedded_images(home: LineageOutputs, texts: Sequence[str]) -> dict[str, list[EmbeddedImage]]:
     """Return the images that each text names: by path, URL or name if any does, or else by the name's end."""
     exact: dict[str, list[EmbeddedImage]] = {text: [] for text in texts}
     by_end: dict[str, list[EmbeddedImage]] = {text: [] for text in texts}

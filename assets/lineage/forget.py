@@ -22,7 +22,7 @@ from nextscale.assets.home.project import Project
 from nextscale.assets.lineage.ancestry import Fate, ascend, descend
 from nextscale.assets.lineage.checkpoints import TRAINING
 from nextscale.assets.lineage.embedded_images import find_embedded_images, iter_embedded_images
-from nextscale.assets.lineage.home import CATALOGUE, Home, catalogue_rows, files, is_first
+from nextscale.assets.lineage.home import CATALOGUE, LineageOutputs, catalogue_rows, files, is_first
 from nextscale.assets.lineage.identify import FORMS, ID, as_pack, find_samples, require_found, video_names
 from nextscale.assets.lineage.match import Among, Condition, Row, matching
 from nextscale.assets.lineage.record_files import find_file_records
@@ -53,7 +53,7 @@ class Copy:
     reason: str | None
 
 
-def plan_forgetting(home: Home, project: Project, texts: Sequence[str]) -> RecordTrace:
+def plan_forgetting(home: LineageOutputs, project: Project, texts: Sequence[str]) -> RecordTrace:
     """Trace the records that the user wants to forget, their copies, and everything built from them.
 
     This writes nothing. Ids that are already on the home's list of forgotten documents are accepted, even if
@@ -91,7 +91,7 @@ def _is_image(fate: Fate) -> bool:
     return fate.place.asset.key in SCORED and bool(fate.row.get("sha256"))
 
 
-def _select_requested_images(home: Home, fates: Iterable[Fate], ids: Collection[int]) -> set[int]:
+def _select_requested_images(home: LineageOutputs, fates: Iterable[Fate], ids: Collection[int]) -> set[int]:
     """Return the ids of the images to forget, given that a file path may have held several over time.
 
     For each record's location, the images in `ids` are chosen, from current outputs if possible. If none is
@@ -108,7 +108,7 @@ def _select_requested_images(home: Home, fates: Iterable[Fate], ids: Collection[
     return {fate.row["sample_id"] for fate in meant}
 
 
-def _add_duplicates(home: Home, uri: str, ids: set[int]) -> set[int]:
+def _add_duplicates(home: LineageOutputs, uri: str, ids: set[int]) -> set[int]:
     """Return the image ids together with the ids of their exact and near duplicates.
 
     Duplicates are found by their signatures, and in curation's own deduplication results.
@@ -163,7 +163,7 @@ def to_forget(home: str, plan: RecordTrace) -> list[Forgotten]:
 
 
 def find_copies(
-    home: Home, plan: RecordTrace, forgotten: Collection[str], search: ImageSearch | None = None
+    home: LineageOutputs, plan: RecordTrace, forgotten: Collection[str], search: ImageSearch | None = None
 ) -> list[Copy]:
     """Return the duplicates of the forgotten records that will remain, so that the user can review them.
 
@@ -208,7 +208,7 @@ def _list_checksums(row: Row) -> list[str]:
     return value if isinstance(value, list) else [value] if value else []
 
 
-def _list_score_tables(home: Home) -> list[str]:
+def _list_score_tables(home: LineageOutputs) -> list[str]:
     """Return the URIs of the per-shard tables in which the home's outputs store the measures of images."""
     scored = (place for place in home.curated if place.asset.key in SCORED)
     uris = (storage.join(place.folder, path) for place in scored for path in files(place, "data/"))

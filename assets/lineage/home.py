@@ -20,7 +20,7 @@ CATALOGUE = "data/catalogue"
 
 
 @dataclass(frozen=True)
-class Home:
+class LineageOutputs:
     """The outputs that a lineage query searches, in dependency order, together with their sources."""
 
     places: Sequence[Place]
@@ -72,10 +72,14 @@ class Home:
         return [place for place in self.made(group) if wanted & set(input_folders(place))]
 
 
-def finished(places: Sequence[Place], recipe: Recipe) -> Home:
+Home = LineageOutputs
+"""The earlier name of the class, which users' programs may import."""
+
+
+def finished(places: Sequence[Place], recipe: Recipe) -> LineageOutputs:
     """Collect the finished outputs among `places`, and the recipe's sources, for lineage queries."""
     published = [place for place in places if place.manifest is not None and not is_stand_in(place)]
-    return Home(published, recipe.sources.given())
+    return LineageOutputs(published, recipe.sources.given())
 
 
 def input_folders(place: Place) -> list[str]:

@@ -9,7 +9,7 @@ from unicodedata import is_normalized, normalize
 
 from nextscale.assets.home.locate import Place
 from nextscale.assets.lineage.embedded_images import find_embedded_images
-from nextscale.assets.lineage.home import Home, catalogue_rows, is_first
+from nextscale.assets.lineage.home import LineageOutputs, catalogue_rows, is_first
 from nextscale.assets.lineage.match import Called, Condition, Ending, Row, Within
 from nextscale.assets.lineage.record_files import find_file_records
 from nextscale.infra.errors import UserError
@@ -51,7 +51,7 @@ def as_pack(text: str) -> tuple[str, int] | None:
     return None
 
 
-def find_samples(home: Home, texts: Iterable[str]) -> dict[str, set[int]]:
+def find_samples(home: LineageOutputs, texts: Iterable[str]) -> dict[str, set[int]]:
     """Return the sample ids that match each text. A text without a match gets an empty set.
 
     A text is tried as a sample id or its prefix, and then as a record's location or name. Last, it is tried
@@ -69,7 +69,7 @@ def find_samples(home: Home, texts: Iterable[str]) -> dict[str, set[int]]:
     return found
 
 
-def _find(home: Home, texts: Iterable[str]) -> dict[str, set[int]]:
+def _find(home: LineageOutputs, texts: Iterable[str]) -> dict[str, set[int]]:
     """Return the sample ids that match each text, without trying other Unicode normal forms."""
     wanted = list(dict.fromkeys(texts))
     found = _find_by_id_prefix(home, [text for text in wanted if ID.fullmatch(text)])
@@ -82,7 +82,7 @@ def _find(home: Home, texts: Iterable[str]) -> dict[str, set[int]]:
     return {text: found[text] for text in wanted}
 
 
-def require_found(home: Home, found: Mapping[str, Collection[int]]) -> None:
+def require_found(home: LineageOutputs, found: Mapping[str, Collection[int]]) -> None:
     """Raise an error if any of the user's texts matched no sample.
 
     Raises:
@@ -95,7 +95,7 @@ def require_found(home: Home, found: Mapping[str, Collection[int]]) -> None:
         raise UserError("no such sample or record", ", ".join(unknown), f"{searched}. {FORMS}")
 
 
-def _find_by_id_prefix(home: Home, texts: Sequence[str]) -> dict[str, set[int]]:
+def _find_by_id_prefix(home: LineageOutputs, texts: Sequence[str]) -> dict[str, set[int]]:
     """Return the sample id that starts with each text, as a set. An ambiguous prefix raises `UserError`."""
     within = Within(_range(text) for text in texts)
     stages = home.curated if texts else []
@@ -112,7 +112,7 @@ def _range(text: str) -> tuple[int, int]:
     return low, low + (1 << rest) - 1
 
 
-def _find_by_location(home: Home, texts: Sequence[str]) -> Iterator[Hit]:
+def _find_by_location(home: LineageOutputs, texts: Sequence[str]) -> Iterator[Hit]:
     """Yield the catalogue rows of the records whose local path or URI is one of the texts."""
     places = {text: storage.absolute(text) for text in texts}
     for stage in home.curated:
@@ -124,14 +124,14 @@ def _find_by_location(home: Home, texts: Sequence[str]) -> Iterator[Hit]:
             yield stage, row, [text for name in video_names(row["source"]) for text in meant[name]]
 
 
-def _find_by_name(home: Home, texts: Sequence[str]) -> Iterator[Hit]:
+def _find_by_name(home: LineageOutputs, texts: Sequence[str]) -> Iterator[Hit]:
     """Yield the catalogue rows of the records whose name is exactly one of the texts."""
     for stage in home.curated:
         for row in _rows(stage, "source", Called(texts)):
             yield stage, row, [text for text in texts if text in video_names(row["source"])]
 
 
-def _find_by_name_suffix(home: Home, texts: Sequence[str]) -> Iterator[Hit]:
+def _find_by_name_suffix(home: LineageOutputs, texts: Sequence[str]) -> Iterator[Hit]:
     """Yield the catalogue rows of the records whose file name or member name is one of the texts."""
     for stage in filter(is_first, home.curated):
         for row in _rows(stage, "source", Ending(texts)):
@@ -148,7 +148,7 @@ def video_names(record: str) -> set[str]:
     return {record, video_of(record)}
 
 
-def _samples(home: Home, texts: Sequence[str], hits: Iterable[Hit]) -> dict[str, set[int]]:
+def _samples(home: LineageOutputs, texts: Sequence[str], hits: Iterable[Hit]) -> dict[str, set[int]]:
     """Collect the sample ids of the matching rows for each text.
 
     A text's rows must all come from one record, or from one video.

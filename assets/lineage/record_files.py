@@ -11,7 +11,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from nextscale.assets.home.locate import Place
-from nextscale.assets.lineage.home import CATALOGUE, Home, files
+from nextscale.assets.lineage.home import CATALOGUE, LineageOutputs, files
 from nextscale.assets.lineage.match import Among, Condition, Ending, Row, Showing, matching
 from nextscale.infra.families import SOURCE_SPECS
 from nextscale.infra.files import storage
@@ -32,7 +32,7 @@ class FileRecords:
     """The id under which the file itself is forgotten, if it is an image after which no record is named."""
 
 
-def find_file_records(home: Home, text: str) -> FileRecords:
+def find_file_records(home: LineageOutputs, text: str) -> FileRecords:
     """Return the records of the file that a path names, either in full or below a source's folder."""
     stages = {one.measuring_stage for one in SOURCE_SPECS.values()}
     places = [place for place in home.curated if place.asset.key in stages]
@@ -55,7 +55,7 @@ def find_file_records(home: Home, text: str) -> FileRecords:
     return FileRecords(_name_records(beside or [hit for one, hit in located if nearby == {one}]))
 
 
-def _locate_file(home: Home, text: str) -> str | None:
+def _locate_file(home: LineageOutputs, text: str) -> str | None:
     """Return the location of the only existing file in a source that a path stands for, or None."""
     if ".." in text.split("/") and not storage.is_absolute(text):
         text = storage.absolute(text)

@@ -9,15 +9,15 @@ from nextscale.assets.compat.legacy_home import list_legacy_sources
 from nextscale.assets.home.history.origins import find_origin
 from nextscale.assets.home.history.stored import StoredOutput
 from nextscale.assets.home.project import Project
-from nextscale.assets.lineage.home import Home, input_folders
+from nextscale.assets.lineage.home import LineageOutputs, input_folders
 
 
-def home_with_stale_outputs(stored: Sequence[StoredOutput], project: Project) -> Home:
+def home_with_stale_outputs(stored: Sequence[StoredOutput], project: Project) -> LineageOutputs:
     """Collect the outputs of current and earlier recipes for lineage queries to search.
 
     This includes all finished outputs, and unfinished trainings that have a checkpoint.
     """
-    return Home(
+    return LineageOutputs(
         [one.place for one in stored if one.place.manifest or one.place.asset.group == "training"],
         project.recipe.sources.given(),
         stale={one.place.folder: one.recipe for one in stored if not one.is_current},
@@ -27,7 +27,7 @@ def home_with_stale_outputs(stored: Sequence[StoredOutput], project: Project) ->
     )
 
 
-def without_unused_stale_outputs(home: Home) -> Home:
+def without_unused_stale_outputs(home: LineageOutputs) -> LineageOutputs:
     """Return the lineage view without the stale outputs that no model was trained on.
 
     This removes, for example, the outputs of thresholds that were only tried. Evaluations are always kept.

@@ -13,7 +13,7 @@ from nextscale.assets.home.locate import Place
 from nextscale.assets.lineage.ancestry import PAIR, Fate, ascend, descend
 from nextscale.assets.lineage.checkpoints import TRAINING, Checkpoint, checkpoint, checkpoints_of
 from nextscale.assets.lineage.embedded_images import EmbeddedImage
-from nextscale.assets.lineage.home import Home, catalogue_rows, files, input_folders
+from nextscale.assets.lineage.home import LineageOutputs, catalogue_rows, files, input_folders
 from nextscale.assets.lineage.identify import as_pack, find_samples, require_found
 from nextscale.assets.lineage.match import Among, Row, matching
 from nextscale.assets.pack.packing import HELD_OUT, PACKS
@@ -137,7 +137,7 @@ class CheckpointTrace:
 Trace = RecordTrace | PackTrace | CheckpointTrace
 
 
-def trace(home: Home, recipe: Recipe, text: str) -> Trace:
+def trace(home: LineageOutputs, recipe: Recipe, text: str) -> Trace:
     """Return the lineage of the record, sample, pack or checkpoint that `text` identifies.
 
     Raises:
@@ -153,7 +153,7 @@ def trace(home: Home, recipe: Recipe, text: str) -> Trace:
 
 
 def trace_records(
-    home: Home, recipe: Recipe, records: Sequence[str], without: Collection[int] = ()
+    home: LineageOutputs, recipe: Recipe, records: Sequence[str], without: Collection[int] = ()
 ) -> RecordTrace:
     """Trace source records forward through curation, tokenization and packing to the checkpoints.
 
@@ -261,7 +261,7 @@ class _PackFiles:
         return self._numbers[path]
 
 
-def _trace_pack(home: Home, recipe: Recipe, asset: str, number: int) -> PackTrace:
+def _trace_pack(home: LineageOutputs, recipe: Recipe, asset: str, number: int) -> PackTrace:
     """Return the documents in a pack, and the checkpoints that were trained on it.
 
     Raises:
@@ -305,7 +305,7 @@ def _trace_pack(home: Home, recipe: Recipe, asset: str, number: int) -> PackTrac
     return PackTrace(asset, place.folder, found, row["tokens"], row["cost"], documents, trained)
 
 
-def trace_checkpoint(home: Home, recipe: Recipe, place: Place) -> CheckpointTrace:
+def trace_checkpoint(home: LineageOutputs, recipe: Recipe, place: Place) -> CheckpointTrace:
     """Return a training's lineage: its data mixture, models, plug-ins, and the trainings that continue it."""
     own = checkpoint(home, recipe, place)
     packs = next((one.manifest for one in home.made("packing") if one.folder == own.packs), None)
@@ -324,7 +324,7 @@ def trace_checkpoint(home: Home, recipe: Recipe, place: Place) -> CheckpointTrac
     return CheckpointTrace(own, families, later, models, sorted(plugins))
 
 
-def _require_output(home: Home, group: str, asset: str) -> Place:
+def _require_output(home: LineageOutputs, group: str, asset: str) -> Place:
     """Return an asset's current output, or else a stale output. Raise `UserError` if there is neither."""
     places = sorted(
         (one for one in home.made(group) if not is_removed(one.folder)),

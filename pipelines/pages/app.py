@@ -21,7 +21,7 @@ from nextscale.assets.execution.killed import find_killed_runs
 from nextscale.infra.errors import UserError
 from nextscale.jobs.generate.serve.api import create_api
 from nextscale.pipelines.pages.common.commands import Commands
-from nextscale.pipelines.pages.common.snapshot import Home
+from nextscale.pipelines.pages.common.snapshot import SnapshotCache
 from nextscale.pipelines.pages.data import (
     add_data,
     clips,
@@ -81,7 +81,12 @@ def open_site(
     ):
         catalogues = Catalogues(Path(folder))
         yield Site(
-            Home(home, instance), catalogues, recounts, commands, reload, switch_trigger=switch_trigger
+            SnapshotCache(home, instance),
+            catalogues,
+            recounts,
+            commands,
+            reload,
+            switch_trigger=switch_trigger,
         )
 
 

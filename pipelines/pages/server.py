@@ -37,7 +37,7 @@ from nextscale.infra.system.web import Guard
 from nextscale.pipelines.cli.up import LOOPBACK, TOKEN_VARIABLE
 from nextscale.pipelines.pages.app import create_app, open_site
 from nextscale.pipelines.pages.common.home_models import read_ahead
-from nextscale.pipelines.pages.common.snapshot import Home
+from nextscale.pipelines.pages.common.snapshot import SnapshotCache
 from nextscale.pipelines.pages.dagster_link import add_link_back
 from nextscale.pipelines.pages.data.content_search import prepare_search
 from nextscale.pipelines.pages.site import DAGSTER
@@ -96,7 +96,7 @@ def main(port: int) -> None:
             workspace.cancel()
 
 
-def _load_search(home: Home) -> None:
+def _load_search(home: SnapshotCache) -> None:
     with suppress(UserError):  # The first search reports the problem.
         prepare_search(home.look(), BASE_FAMILY)
 

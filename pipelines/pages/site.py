@@ -20,7 +20,7 @@ from nextscale.assets.home.corrections import read_corrections
 from nextscale.infra.errors import UserError
 from nextscale.infra.launching.job_progress import format_duration
 from nextscale.pipelines.pages.common.commands import Commands
-from nextscale.pipelines.pages.common.snapshot import Home
+from nextscale.pipelines.pages.common.snapshot import SnapshotCache
 from nextscale.pipelines.pages.data.catalogues import Catalogues
 from nextscale.pipelines.pages.data.recounts import Recounts
 from nextscale.pipelines.pages.navigation import build_navigation
@@ -42,7 +42,7 @@ def refuse_switch(name: str, _on: bool) -> None:
 class Site:
     """The shared state of one home's web UI: its snapshot cache, catalogue reader, recounts and commands."""
 
-    home: Home
+    home: SnapshotCache
     catalogues: Catalogues
     recounts: Recounts
     commands: Commands

@@ -22,7 +22,7 @@ from tests.waiting import JOB_DEADLINE_SECONDS, wait_until
 
 from nextscale.assets.home.locate import Locator, all_places, current_drops
 from nextscale.assets.home.project import Project
-from nextscale.assets.lineage.home import Home, finished
+from nextscale.assets.lineage.home import LineageOutputs, finished
 from nextscale.assets.planner.plan import materialize_stale
 from nextscale.infra.config.settings import prepare_dagster_home
 from nextscale.infra.files.storage import publish_bytes, sha256
@@ -171,7 +171,7 @@ def picture(project: Project, number: int) -> Path:
     return next(path for path in pictures(project) if path.name == f"p{number:02d}.png")
 
 
-def look(project: Project, instance: dg.DagsterInstance) -> Home:
+def look(project: Project, instance: dg.DagsterInstance) -> LineageOutputs:
     """What is currently published in the home."""
     return finished(all_places(project, current_drops(instance)), project.recipe)
 

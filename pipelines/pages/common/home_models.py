@@ -9,7 +9,7 @@ from dataclasses import dataclass, field
 from nextscale.assets.home.history.stored import AREAS, OutputCache, StoredOutput, stored_outputs
 from nextscale.assets.home.locate import Place
 from nextscale.infra.errors import UserError
-from nextscale.pipelines.pages.common.snapshot import Home, Snapshot
+from nextscale.pipelines.pages.common.snapshot import Snapshot, SnapshotCache
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.models.ranking import find_best
 from nextscale.pipelines.workspace.models.resolve import (
@@ -49,7 +49,7 @@ def open_for_request(home: Snapshot) -> Workspace:
     )
 
 
-def read_ahead(home: Home) -> None:
+def read_ahead(home: SnapshotCache) -> None:
     """Fill the caches of the home's models, which takes seconds if there are hundreds of them."""
     with suppress(UserError):  # The first page that needs the models reports the problem.
         find_best(stored_models(open_for_request(home.look())))

@@ -237,7 +237,7 @@ class Snapshot:
         return frozenset(self.project.recipe.forgotten)
 
 
-class Home:
+class SnapshotCache:
     """A cache of a home's latest snapshot, refreshed when an output is built or the recipe changes."""
 
     def __init__(self, uri: str, instance: dg.DagsterInstance) -> None:
@@ -314,3 +314,7 @@ class Home:
             if manifest := project.find_manifest(folder):
                 return Made(folder, manifest.hash, asset, status.partition, manifest)
         return None
+
+
+Home = SnapshotCache
+"""The earlier name of the class, which users' programs may import."""

@@ -16,7 +16,7 @@ from fastapi import APIRouter, Response
 from nextscale.jobs.common.fingerprints.shipped_models import shipped_models
 from nextscale.jobs.generate.serve.order import Order
 from nextscale.pipelines.pages.common.home_models import open_for_request
-from nextscale.pipelines.pages.common.snapshot import Home
+from nextscale.pipelines.pages.common.snapshot import SnapshotCache
 from nextscale.pipelines.pages.overview.overview_images import find_latest_samples
 from nextscale.pipelines.pages.site import Here
 from nextscale.pipelines.workspace.models.labels import Label, get_title, read_labels
@@ -64,7 +64,7 @@ class HomeModels:
     It holds one model in memory at a time, and loads it on first use.
     """
 
-    def __init__(self, home: Home) -> None:
+    def __init__(self, home: SnapshotCache) -> None:
         self._home, self._thread = home, ThreadPoolExecutor(1)
         self._engine: Engine | None = None
         self._idle: asyncio.TimerHandle | None = None
@@ -98,7 +98,7 @@ class HomeModels:
         torch.cuda.empty_cache()
 
 
-def _list_models(home: Home) -> tuple[dict[str, StoredModel], dict[str, StoredModel], list[str]]:
+def _list_models(home: SnapshotCache) -> tuple[dict[str, StoredModel], dict[str, StoredModel], list[str]]:
     """Return each stage's last model, all models and checkpoints (newest first), and the shipped names.
 
     A stage's model is the one that `generate --stage` would find, even if it is stale. The current model
@@ -119,7 +119,7 @@ def _list_models(home: Home) -> tuple[dict[str, StoredModel], dict[str, StoredMo
     return stages, stored, [name for name in shipped_models() if name == "builtin" or name not in stages]
 
 
-def _name_models(home: Home) -> dict[str, StoredModel | None]:
+def _name_models(home: SnapshotCache) -> dict[str, StoredModel | None]:
     """Return the available models by every name that a request may use. A shipped model is None."""
     stages, stored, shipped = _list_models(home)
     labels = read_labels(home.uri)

@@ -15,7 +15,7 @@ from nextscale.assets.curate.t2i import EARLIER_COPIES
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.locate import Place
 from nextscale.assets.lineage.forget import Copy, find_copies
-from nextscale.assets.lineage.home import Home
+from nextscale.assets.lineage.home import LineageOutputs
 from nextscale.assets.lineage.trace import trace_records
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import Manifest, Output
@@ -57,7 +57,7 @@ def test_copies_are_found_from_any_of_them(tmp_path: Path) -> None:
     files = (output.publish_table("data/catalogue.parquet", pa.Table.from_pylist(ROWS, schema=SCHEMA)),)
     counts = Counts(total=1, kept=1)
     output.commit(Manifest(asset=scored.key, partition="d", fingerprint="f", files=files, counts=counts))
-    home = Home([Place(scored, "d", str(tmp_path), "f", {})])
+    home = LineageOutputs([Place(scored, "d", str(tmp_path), "f", {})])
 
     def copies(number: int, forgotten: Collection[str] = ()) -> list[Copy]:
         plan = trace_records(home, recipe, [f"/in#{number}.png"])

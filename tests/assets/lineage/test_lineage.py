@@ -20,7 +20,7 @@ from nextscale.assets.home.forgotten import Forgotten, add_forgotten
 from nextscale.assets.home.locate import Place
 from nextscale.assets.home.project import Project
 from nextscale.assets.lineage.forget import remove_packs, superseded_packs
-from nextscale.assets.lineage.home import Home
+from nextscale.assets.lineage.home import LineageOutputs
 from nextscale.assets.lineage.identify import find_samples
 from nextscale.assets.lineage.match import Among, Condition, Ending, Within, matching
 from nextscale.assets.lineage.trace import CheckpointTrace, DocumentTrace, PackTrace, RecordTrace, trace
@@ -32,7 +32,7 @@ from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.jobs.ingest.sources.settings import FolderSource
 from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
 
-Built = tuple[Project, dg.DagsterInstance, Home]
+Built = tuple[Project, dg.DagsterInstance, LineageOutputs]
 
 # Reading rows ------------------------------------------------------------------------------------
 
@@ -92,7 +92,7 @@ def test_a_video_is_all_its_clips(tmp_path: Path) -> None:
     files = (output.publish_table("data/catalogue.parquet", pa.Table.from_pylist(rows, SCHEMA)),)
     counts = Counts(total=len(rows), kept=len(rows))
     output.commit(Manifest(asset=asset.key, partition=None, fingerprint="", files=files, counts=counts))
-    home = Home([Place(asset, None, output.uri, "", {})], parsed.sources.given())
+    home = LineageOutputs([Place(asset, None, output.uri, "", {})], parsed.sources.given())
     wanted = {
         "a.mp4": {0, 1},
         "a.mp4#t=2.000-4.500": {1},
@@ -186,7 +186,7 @@ def test_records_of_two_sources_may_have_one_name(built: Built, tmp_path: Path) 
         places.append(replace(place, folder=str(folder)))
         places[-1].__dict__["manifest"] = place.manifest
         sources[place.asset.family] = FolderSource(uri=f"/data/{family}")
-    two = Home(places, sources)
+    two = LineageOutputs(places, sources)
     for family in ("t2i", "subject"):
         found = trace(two, project.recipe, f"/data/{family}/001.png")
         assert isinstance(found, RecordTrace)
@@ -323,7 +323,7 @@ def test_an_ambiguous_name_lists_what_it_may_mean(built: Built, tmp_path: Path) 
         ("same.png", "2 records have this name"),
     ):
         with pytest.raises(UserError, match=message):
-            trace(Home([elsewhere]), project.recipe, text)
+            trace(LineageOutputs([elsewhere]), project.recipe, text)
 
 
 @pytest.mark.chaos
