@@ -171,6 +171,8 @@ class _Unpack(griffe.Extension):
 def _members(thing: Any, path: str) -> Entries:
     if thing.is_alias:
         thing = thing.final_target
+    if thing.is_attribute and (renamed := thing.parent.classes.get(str(thing.value))):
+        thing = renamed  # The earlier name of a class, as in `Old = New`.
     fields = _fields(thing) if thing.is_class else {}
     yield path, _signature(thing, fields)
     if thing.is_module or thing.is_class:

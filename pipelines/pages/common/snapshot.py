@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import threading
 import time
-from collections import Counter
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
@@ -22,6 +21,7 @@ from nextscale.assets.home.project import Project
 from nextscale.assets.home.reviews import REVIEWS
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import Drops
+from nextscale.assets.planner.asset_state import combine_statuses
 from nextscale.assets.planner.plan import StageStatus, State, statuses
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import SPECS
@@ -105,15 +105,8 @@ class Stage:
 
     @cached_property
     def state(self) -> State:
-        """The combined state of the asset's partitions.
-
-        It is `failed` if any partition failed, `outdated` for a mix of fresh and outdated, and `stale` for
-        any other mix.
-        """
-        states = Counter(status.state for status in self.statuses)
-        if states.keys() == {"fresh", "outdated"}:
-            return "outdated"
-        return "failed" if states["failed"] else "stale" if len(states) > 1 else next(iter(states), "missing")
+        """The combined state of the asset's partitions."""
+        return combine_statuses(self.statuses).state
 
     @property
     def is_usable(self) -> bool:
@@ -122,9 +115,8 @@ class Stage:
 
     @cached_property
     def why(self) -> str:
-        """The reason why the asset is stale or outdated, taken from the first partition in that state."""
-        same = (status.why for status in self.statuses if status.state == self.state and status.why)
-        return next(same, "some partitions are missing" if self.state == "stale" else "")
+        """The reason why the asset is stale or outdated."""
+        return combine_statuses(self.statuses).why
 
     @cached_property
     def counts(self) -> Counts:
