@@ -1,0 +1,175 @@
+"""Say what a family's dataset is now: the assets with its final documents, and the counts of its records.
+
+The command line, the Python API and the web UI all ask this module, so they agree. It reads no file, and
+imports neither Dagster nor torch: callers pass in the recipe's assets and the counts of the finished outputs.
+"""
+
+from __future__ import annotations
+
+from collections import Counter, defaultdict
+from collections.abc import Container, Iterable, Mapping, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Protocol
+
+from nextscale.assets.curate.corrections import select_final
+from nextscale.assets.graph import job_assets
+from nextscale.assets.job_asset import JobAsset
+from nextscale.infra.families import BASE_FAMILY
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.tally import Tally
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.pipelines.workspace.data.flows import Flow, find_flows
+from nextscale.pipelines.workspace.recipes.fit_finetune import has_placeholder
+
+
+class CountedOutput(Protocol):
+    """An output with its record counts, such as a `StageStatus` or a `StageResult`."""
+
+    @property
+    def asset(self) -> str:
+        """The key of the output's asset."""
+
+    @property
+    def counts(self) -> Counts | None:
+        """The output's record counts, or None if the output is not finished."""
+
+
+@dataclass(frozen=True)
+class DatasetCounts:
+    """The outcome of a family's records: `total` = `kept` + `rejected` + `errored` + `pending`."""
+
+    assets: tuple[str, ...]
+    """The keys of the assets that hold the kept records, or will hold them once they are built."""
+    is_built: bool
+    """Whether the counts reach those assets. Otherwise they end at the last stage that has an output."""
+    total: int
+    kept: int
+    rejected: int
+    """The number of records that a filter, a correction or a takedown has left out, and that stay out."""
+    errored: int
+    pending: int
+    """The number of records that a stage has kept, and that the next stage has not processed yet."""
+    restored: int
+    """The number of the kept records that a filter had rejected, and that a correction has kept."""
+
+    def describe(self) -> str:
+        """Return the counts in words, as in `40 kept (17 by a correction), 2 rejected, 0 errored`."""
+        restored = f" ({self.restored:,} by a correction)" * bool(self.restored)
+        pending = f", {self.pending:,} pending" * bool(self.pending)
+        return f"{self.kept:,} kept{restored}, {self.rejected:,} rejected, {self.errored:,} errored{pending}"
+
+
+@dataclass(frozen=True)
+class Dataset:
+    """The curated data of one family, as training and exports read it."""
+
+    family: str
+    stages: tuple[JobAsset, ...]
+    """All of the family's curation stages, upstream first."""
+
+    @cached_property
+    def assets(self) -> list[JobAsset]:
+        """The assets with the final documents. A correcting stage replaces the stage that it corrects.
+
+        A family has two if it has documents of its own source, which come first, and generated documents.
+        """
+        return [one for one in reversed(select_final(self.stages)) if one.tokens]
+
+    @property
+    def keys(self) -> list[str]:
+        """The keys of the assets with the final documents."""
+        return [one.key for one in self.assets]
+
+    @cached_property
+    def flows(self) -> list[Flow]:
+        """The flows that count the dataset's records.
+
+        If a source's records are first turned into others, such as images into pairs, only the last of the
+        source's flows counts.
+        """
+        flows = find_flows(self.stages)
+        return flows[max(0, sum(one.origin == "source" for one in flows) - 1) :]
+
+    def find_built(self, built: Container[str]) -> list[str]:
+        """Return the keys of the `built` assets that hold the documents now.
+
+        Until a correcting stage is built, the stage that it corrects stands in for it.
+        """
+        choices = ((key for key in (one.key, one.corrects) if key and key in built) for one in self.assets)
+        return [key for keys in choices if (key := next(keys, None))]
+
+    def tally(self, counts: Mapping[str, Counts]) -> Tally | None:
+        """Add up the dataset's flows, with their rejection reasons, or return None if no stage has counts.
+
+        Args:
+            counts: the counts of each stage that has finished outputs, summed over them, by asset key.
+        """
+        found = [(flow, reached[1]) for flow in self.flows if (reached := flow.tally(counts))]
+        return _add_flows(found) if found else None
+
+    def count(self, counts: Mapping[str, Counts]) -> DatasetCounts | None:
+        """Count the dataset's records, or return None if no stage has counts. See `tally` for `counts`."""
+        if (tally := self.tally(counts)) is None:
+            return None
+        reached = {found[0] for flow in self.flows if (found := flow.tally(counts))}
+        return DatasetCounts(
+            assets=tuple(self.keys),
+            is_built=reached.issuperset(self.keys),
+            total=tally.total,
+            kept=tally.kept,
+            rejected=sum(tally.rejected.values()) + tally.forgotten - tally.restored,
+            errored=tally.errored,
+            pending=tally.pending,
+            restored=tally.restored,
+        )
+
+
+def find_datasets(assets: Iterable[JobAsset]) -> dict[str, Dataset]:
+    """Return the dataset of each curated family, given all of a recipe's assets, upstream first."""
+    stages = defaultdict[str, list[JobAsset]](list)
+    for asset in assets:
+        if asset.group.startswith("curation_"):
+            stages[asset.key.partition("/")[0]].append(asset)
+    return {family: Dataset(family, tuple(own)) for family, own in stages.items()}
+
+
+def find_final_key(assets: Iterable[JobAsset], key: str) -> str:
+    """Return the key of the stage that corrects an asset's documents, or the asset's own key if none does."""
+    return next((one.key for one in assets if one.corrects == key), key)
+
+
+def sum_counts(outputs: Iterable[CountedOutput]) -> dict[str, Counts]:
+    """Add up the counts of the finished outputs, by asset key."""
+    counts: dict[str, Counts] = {}
+    for one in outputs:
+        if one.counts is not None:
+            counts[one.asset] = counts.get(one.asset, Counts()) + one.counts
+    return counts
+
+
+def count_datasets(recipe: Recipe, outputs: Iterable[CountedOutput]) -> dict[str, DatasetCounts]:
+    """Count the records of each family that has a finished output. A placeholder source is no dataset."""
+    counts, datasets = sum_counts(outputs), find_datasets(job_assets(recipe))
+    if has_placeholder(recipe):
+        datasets.pop(BASE_FAMILY, None)
+    return {family: found for family, one in datasets.items() if (found := one.count(counts))}
+
+
+def _add_flows(flows: Sequence[tuple[Flow, Tally]]) -> Tally:
+    """Add up a family's flows. A flow that combines the others receives their records, and adds none."""
+    parts = [tally for flow, tally in flows if flow.origin != "combined"]
+    offered = sum(one.kept for one in parts)
+    # A combined flow with more records than it was offered is left from earlier data.
+    combined = [tally for flow, tally in flows if flow.origin == "combined" and tally.total <= offered]
+    every = [*parts, *combined]
+    unread = offered - sum(one.total for one in combined) if combined else 0
+    return Tally(
+        total=sum(one.total for one in parts),
+        kept=sum(one.kept for one in combined or parts),
+        rejected=dict(sum((Counter(one.rejected) for one in every), Counter[str]()).most_common()),
+        errored=sum(one.errored for one in every),
+        forgotten=sum(one.forgotten for one in every),
+        pending=sum(one.pending for one in every) + unread,
+        restored=sum(one.restored for one in every),
+    )
