@@ -163,6 +163,21 @@ class Project:
 
         return mark_running(read_current_statuses(self._workspace())[0], find_running_jobs(self.home))
 
+    def datasets(self) -> dict[str, dict[str, Any]]:
+        """Return the dataset of each family with curated records, as `nextscale status --json` lists them.
+
+        Each has the keys of its final `assets`, and whether it `is_built`. Its `total` is the sum of `kept`,
+        `rejected`, `errored` and `pending`, over all stages. `restored` counts the records that only a
+        correction has kept.
+        """
+        from dataclasses import asdict
+
+        from nextscale.pipelines.workspace.data.dataset import count_datasets
+
+        workspace = self._workspace()
+        found = count_datasets(workspace.project().recipe, workspace.statuses())
+        return {family: asdict(one) for family, one in found.items()}
+
     def recipe(self, key: str | None = None) -> list[dict[str, Any]]:
         """Return the recipe's values that differ from the defaults, as `nextscale recipe --json` lists them.
 
@@ -429,12 +444,13 @@ class Project:
         """
         from nextscale.assets.graph import job_assets
         from nextscale.pipelines.datasets.pipeline import pipeline_of
+        from nextscale.pipelines.workspace.data.dataset import find_final_key
 
         workspace = self._workspace()
         assets = [asset for asset in job_assets(workspace.recipe) if asset.tokens]
         if key not in (keys := [asset.key for asset in assets]):
             raise UserError("this asset has no documents", key, f"Use one of {', '.join(keys)}")
-        key = next((asset.key for asset in assets if asset.corrects == key), key)
+        key = find_final_key(assets, key)
         return pipeline_of(_find_finished_folders(workspace, key), workspace.project().recipe.forgotten, seed)
 
     def definitions(

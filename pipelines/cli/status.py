@@ -50,6 +50,7 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
     from nextscale.pipelines.api.announcements import describe_training_caveats, explain_stale_outputs
     from nextscale.pipelines.cli.formatting.metrics_table import print_metrics, read_metrics
     from nextscale.pipelines.workspace.data.correction_warnings import read_correction_warnings
+    from nextscale.pipelines.workspace.data.dataset import count_datasets
     from nextscale.pipelines.workspace.home import resume
     from nextscale.pipelines.workspace.running import mark_running
     from nextscale.pipelines.workspace.source_changes import read_current_statuses
@@ -66,6 +67,7 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
         for summary in summaries
     ]
     metrics = read_metrics(workspace.recipe, (output for output, _ in rows))
+    datasets = count_datasets(project.recipe, outputs)
     runs, warnings = _runs(workspace), read_correction_warnings(workspace)
     takedowns = (
         describe_returned_records(workspace.home, workspace.places()) if project.recipe.forgotten else []
@@ -75,6 +77,7 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
         files = [{"family": family, "inventory": uri} | one.model_dump() for family, uri, one in sources]
         about = {"home": workspace.home, "recipe": workspace.recipe.name, "changes": changes}
         contents: dict[str, Any] = {"assets": assets, "sources": files, "metrics": metrics, "runs": runs}
+        contents["datasets"] = {family: asdict(one) for family, one in datasets.items()}
         contents |= {"correction_warnings": warnings} if warnings else {}
         contents |= {"takedown_warnings": takedowns} if takedowns else {}
         print(json.dumps(about | contents | {"running": [_job_as_json(job) for job in jobs]}))
@@ -82,6 +85,11 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
     first = f", run 1 of {len(runs)} ({_title(runs[0])})" if runs else ""
     print(f"{workspace.home}: recipe {workspace.recipe.name}{first}")
     _print_table(rows)
+    for family, one in datasets.items():
+        where = " and ".join(one.assets)
+        print(
+            f"dataset {family} ({where if one.is_built else f'{where} is not built yet'}): {one.describe()}"
+        )
     for family, _, summary in sources:
         print(*summary.lines(f"raw/{family} {summary.part}".strip()), sep="\n")
     for line in (*changes, *explain_stale_outputs(outputs), *describe_training_caveats(project, outputs)):

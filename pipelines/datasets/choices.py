@@ -6,11 +6,11 @@ from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from typing import Literal
 
-from nextscale.assets.curate.corrections import select_final
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import SPECS
 from nextscale.jobs.common.recipe import Recipe
+from nextscale.pipelines.workspace.data.dataset import find_datasets
 
 Format = Literal["imagefolder", "webdataset", "parquet"]
 Images = Literal["crops", "originals"]
@@ -36,10 +36,7 @@ def list_exported_assets(recipe: Recipe, family: str, home: str) -> list[str]:
     Raises:
         UserError: the recipe does not curate the family.
     """
-    # A source's own documents are exported before generated ones. Replayed images are not curated data.
-    final = reversed(select_final(job_assets(recipe)))
-    own = (one for one in final if one.tokens and one.job.startswith("nextscale.jobs.curate."))
-    if not (keys := [one.key for one in own if one.key.startswith(f"{family}/")]):
+    if (dataset := find_datasets(job_assets(recipe)).get(family)) is None or not dataset.keys:
         spec = SPECS[family]
         raise UserError(f"the recipe curates no {spec.noun}s", home, f"Set {spec.enabled_by} and a source")
-    return keys
+    return dataset.keys

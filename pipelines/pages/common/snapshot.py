@@ -33,6 +33,7 @@ from nextscale.jobs.common.fingerprints.pins import apply_pins
 from nextscale.jobs.ingest.sources.discover import inventories
 from nextscale.jobs.ingest.sources.survey.inventory import Summary
 from nextscale.jobs.plan.estimate.settings import Records
+from nextscale.pipelines.workspace.data.dataset import Dataset, DatasetCounts, find_datasets
 from nextscale.pipelines.workspace.home import CURRENT, Workspace, resume
 from nextscale.pipelines.workspace.models.comparison import Comparison, compare
 
@@ -198,10 +199,29 @@ class Snapshot:
         """A cache of the snapshots that show the curated data as a model read it, by the model's name."""
         return {}
 
+    @cached_property
+    def datasets(self) -> dict[str, Dataset]:
+        """The dataset of each curated family."""
+        return find_datasets(one.asset for one in self.stages.values())
+
+    @cached_property
+    def dataset_counts(self) -> dict[str, DatasetCounts]:
+        """The counts of each family's dataset, if any of its stages has an output."""
+        counts = {key: one.counts for key, one in self.stages.items() if one.outputs}
+        return {family: found for family, one in self.datasets.items() if (found := one.count(counts))}
+
     def document_stages(self) -> list[Stage]:
-        """Return the stages with curated documents, or their correcting stages if those are built."""
-        built = [one for one in self.stages.values() if one.asset.tokens and one.has_records]
-        return [one for one in built if all(other.asset.corrects != one.key for other in built)]
+        """Return the built stages that hold the final documents of all families."""
+        built = {key for key, one in self.stages.items() if one.has_records}
+        return [self.stages[key] for one in self.datasets.values() for key in one.find_built(built)]
+
+    @cached_property
+    def opening_stages(self) -> dict[str, Stage]:
+        """The stage on which each family opens: that of its final documents, or else its latest records."""
+        latest = {one.family: one for one in self.stages.values() if one.family and one.has_records}
+        # Of a family's two assets with documents, the first one counts, unless it is empty.
+        documents = sorted(self.document_stages()[::-1], key=lambda one: bool(one.counts.kept))
+        return latest | {str(one.family): one for one in documents}
 
     @cached_property
     def inventories(self) -> dict[Family, tuple[str, list[Summary]]]:

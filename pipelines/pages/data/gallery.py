@@ -10,7 +10,7 @@ from fastapi import APIRouter, Form, HTTPException, Path, Query, Request, Respon
 from fastapi.responses import RedirectResponse
 
 from nextscale.assets.lineage.trace import RecordTrace, restrict_to_pair
-from nextscale.infra.families import EXPORTED, SOURCE_SPECS, families_with_records
+from nextscale.infra.families import BASE_FAMILY, EXPORTED, SOURCE_SPECS, families_with_records
 from nextscale.infra.outputs.document import parse_id
 from nextscale.pipelines.pages.common.home_models import open_for_request
 from nextscale.pipelines.pages.common.lineage_graph import build_record_graph
@@ -51,19 +51,15 @@ routes = APIRouter()
 
 @routes.get("/data")
 def last_stage(site: Here, family: str = "") -> Response:
-    """Redirect to the gallery of a family's last curation stage, preferring stages that store text."""
+    """Redirect to the gallery of a family's dataset or, until that is built, of its latest records."""
     home = site.home.look()
     # A recipe may have a `t2i` source although it trains only on other data.
     trained = {one.family for stage in home.project.recipe.stages.values() for one in stage.portions.values()}
-    stages = [stage for stage in home.stages.values() if stage.has_records]
-    stages.sort(key=lambda stage: stage.family not in trained)
-    own = [stage for stage in stages if stage.family == (family or stages[0].family)]
-    if not own:
-        return site.page(
-            "empty", title="Data", missing="Nothing has been curated yet.", select="t2i/captioned"
-        )
-    best = max(reversed(own), key=lambda stage: _has_words(site, stage))
-    return RedirectResponse(link(f"/data/{best.key}"))
+    family = family or min(home.opening_stages, key=lambda one: one not in trained, default=BASE_FAMILY)
+    if family not in home.opening_stages:
+        select = ",".join(home.datasets[family].keys) if family in home.datasets else "t2i/captioned"
+        return site.page("empty", title="Data", missing="Nothing has been curated yet.", select=select)
+    return RedirectResponse(link(f"/data/{home.opening_stages[family].key}"))
 
 
 @routes.get("/data/{key:path}")

@@ -106,7 +106,7 @@ class GalleryView:
 
 @contextmanager
 def open_view(workspace: Workspace, family: str, where: Mapping[str, object]) -> Iterator[GalleryView]:
-    """Open a view outside the web UI. `where` has the filters, and may name a `stage` other than the last.
+    """Open a view outside the web UI. `where` has the filters, and may name an earlier `stage`.
 
     Raises:
         UserError: the family has no such finished stage, or a filter is unknown or invalid.
@@ -127,11 +127,9 @@ def open_view(workspace: Workspace, family: str, where: Mapping[str, object]) ->
 
 def _choose_stage(home: Snapshot, family: str, name: str) -> Stage:
     own = {key: one for key, one in home.stages.items() if one.family == family and one.has_records}
-    # Replayed images belong to a family too, but are not curated data.
-    own = {key: one for key, one in own.items() if one.asset.job.startswith("nextscale.jobs.curate.")}
     if not own:
         raise UserError(f"no {family} records are curated", home.project.home, "Run: nextscale run")
-    key = f"{family}/{name.removeprefix(f'{family}/')}" if name else list(own)[-1]
+    key = f"{family}/{name.removeprefix(f'{family}/')}" if name else home.opening_stages[family].key
     if key not in own:
         raise UserError("is no finished stage", name, f"Use one of: {', '.join(own)}")
     return own[key]

@@ -33,9 +33,8 @@ routes = APIRouter(prefix="/overview")
 
 
 def choose_shown_stages(home: Snapshot) -> dict[str, Stage]:
-    """Return the stage whose records represent each family: its documents, or else its latest records."""
-    stages = [*(one for one in home.stages.values() if one.has_records), *home.document_stages()]
-    return {one.family: one for one in stages if one.family and one.counts.kept}
+    """Return the stage on which each family opens, without the families that have kept no record."""
+    return {family: stage for family, stage in home.opening_stages.items() if stage.counts.kept}
 
 
 @routes.get("/records/{key:path}")
@@ -57,7 +56,7 @@ def show_records(site: Here, key: str, rows: Annotated[int, Query(ge=1, le=4)] =
 def find_file(site: Here, source: Annotated[str, Query(max_length=200)]) -> Response:
     """Redirect to the page of the record with this text in its name, or to a gallery if several match."""
     source = source.strip()
-    for stage in choose_shown_stages(site.home.look()).values():
+    for stage in site.home.look().opening_stages.values():
         records = site.catalogues.search(stage.chosen(""), Search(source=source), {}, 0, 2).records
         if len(records) == 1:
             drop, name = records[0].made.partition, records[0].row["source"]

@@ -6,6 +6,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 from nextscale.pipelines.pages.common.snapshot import Snapshot, Stage
+from nextscale.pipelines.workspace.data.dataset import find_datasets
 
 StepName = Literal["curation", "tokens", "packs", "training"]
 
@@ -29,11 +30,12 @@ class Step:
     @property
     def size(self) -> int:
         """The number of documents, packs or training steps in the step's results."""
-        corrected = {one.asset.corrects for one in self.stages if one.outputs}
-        stages = [one for one in self.stages if one.key not in corrected]
         if not self.counted:
-            return sum(one.counts.kept for one in stages)
-        outputs = (made for one in stages for made in one.outputs.values())
+            built = {one.key: one for one in self.stages if one.outputs}
+            datasets = find_datasets(one.asset for one in self.stages).values()
+            keys = [key for one in datasets for key in one.find_built(built)] if datasets else list(built)
+            return sum(built[key].counts.kept for key in keys)
+        outputs = (made for one in self.stages for made in one.outputs.values())
         return sum(made.manifest.metadata.get(self.counted, 0) for made in outputs)
 
     @property

@@ -39,7 +39,7 @@ class CountedOutput(Protocol):
 class DatasetCounts:
     """The outcome of a family's records: `total` = `kept` + `rejected` + `errored` + `pending`."""
 
-    assets: tuple[str, ...]
+    assets: list[str]
     """The keys of the assets that hold the kept records, or will hold them once they are built."""
     is_built: bool
     """Whether the counts reach those assets. Otherwise they end at the last stage that has an output."""
@@ -113,12 +113,13 @@ class Dataset:
         if (tally := self.tally(counts)) is None:
             return None
         reached = {found[0] for flow in self.flows if (found := flow.tally(counts))}
+        total, rejected = subtract_restored(tally)
         return DatasetCounts(
-            assets=tuple(self.keys),
+            assets=self.keys,
             is_built=reached.issuperset(self.keys),
-            total=tally.total,
+            total=total,
             kept=tally.kept,
-            rejected=sum(tally.rejected.values()) + tally.forgotten - tally.restored,
+            rejected=rejected + tally.forgotten,
             errored=tally.errored,
             pending=tally.pending,
             restored=tally.restored,
@@ -154,6 +155,15 @@ def count_datasets(recipe: Recipe, outputs: Iterable[CountedOutput]) -> dict[str
     if has_placeholder(recipe):
         datasets.pop(BASE_FAMILY, None)
     return {family: found for family, one in datasets.items() if (found := one.count(counts))}
+
+
+def subtract_restored(tally: Tally) -> tuple[int, int]:
+    """Return a tally's total, and the number of its rejected records that no correction has kept.
+
+    The pieces of a restored web page were never counted as rejected, so they can raise the total.
+    """
+    rejected = sum(tally.rejected.values()) - tally.restored
+    return tally.total - min(0, rejected), max(0, rejected)
 
 
 def _add_flows(flows: Sequence[tuple[Flow, Tally]]) -> Tally:
