@@ -159,6 +159,8 @@ class FamilySpec:
 
     title: str
     """The family's name in headings, such as `text-to-image`."""
+    description: str = ""
+    """One sentence that tells a newcomer what a document of the family is, and what it teaches the model."""
     noun: str = "document"
     """The word for one curated document. Its plural must end in an added `s`."""
     layout: Layout = "document"
@@ -170,7 +172,7 @@ class FamilySpec:
     command_label: str | None = "continue"
     """The label of the `nextscale generate` command that a run suggests, or None to suggest no command."""
     export_formats: tuple[str, ...] = ("parquet",)
-    """The formats that `nextscale export-dataset` can write. It is empty if the family has no export."""
+    """The formats that `nextscale export-dataset` can write."""
     hub_task: str = "any-to-any"
     """The task category of an exported dataset on the Hugging Face Hub."""
 

@@ -5,6 +5,7 @@ from nextscale.infra.family_spec import FamilySpec, SourceSpec, TextSpec
 SPEC = FamilySpec(
     name="edit",
     title="edit",
+    description="An image, an instruction and the edited image, from which the model learns to edit.",
     source=SourceSpec(
         description="Images before and after an edit, with its instruction",
         record_kind="edit",

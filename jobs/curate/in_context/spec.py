@@ -5,6 +5,7 @@ from nextscale.infra.family_spec import FamilySpec, TextSpec
 SPEC = FamilySpec(
     name="in_context",
     title="in-context edit",
+    description="Example edits and a new image, from which the model learns to repeat an edit.",
     source="edit",
     enabled_by="curation.edit.in_context",
     noun="in-context edit",
@@ -13,6 +14,5 @@ SPEC = FamilySpec(
     stage_units={"in_context/composed": "pairs"},
     joins_finetuning=False,
     command_label=None,
-    export_formats=(),
     default_weight=None,
 )

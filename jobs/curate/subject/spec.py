@@ -5,6 +5,7 @@ from nextscale.infra.family_spec import IMAGE_KEYS, IMAGE_NAMES, FamilySpec, Sou
 SPEC = FamilySpec(
     name="subject",
     title="subject",
+    description="Two images of one subject, from which the model learns to show a subject in a new scene.",
     source=SourceSpec(
         description="Groups of related images",
         record_kind="image",
@@ -28,7 +29,6 @@ SPEC = FamilySpec(
     pair_stage="subject/confirmed",
     stage_units={"subject/candidates": "pairs"},
     command_label="same subject",
-    export_formats=(),
     default_weight=None,
     reserved_names=f"{IMAGE_NAMES} subject subject_type instruction alone dissimilar too_similar "
     "adjusted_similarity in_large_group",

@@ -5,6 +5,7 @@ from nextscale.infra.family_spec import IMAGE_KEYS, IMAGE_NAMES, FamilySpec, Sou
 SPEC = FamilySpec(
     name="t2i",
     title="text-to-image",
+    description="An image with its caption, from which the model learns to generate an image for a text.",
     source=SourceSpec(
         description="Images with captions",
         record_kind="image",

@@ -5,6 +5,7 @@ from nextscale.infra.family_spec import FamilySpec, SourceSpec, TextSpec
 SPEC = FamilySpec(
     name="text",
     title="text",
+    description="Text without images, which keeps up the model's command of language.",
     source=SourceSpec(
         description="Texts",
         record_kind="text",
@@ -22,7 +23,6 @@ SPEC = FamilySpec(
     texts=TextSpec(cleaning="none"),
     joins_finetuning=False,
     command_label="continue text",
-    export_formats=(),
     default_weight=None,
     reserved_names="opening characters words word_length symbols alphabetic stop_words bullet_lines "
     "ellipsis_lines repeated_lines top_phrase signature drop short long few_words not_words "

@@ -5,6 +5,7 @@ from nextscale.infra.family_spec import IMAGE_NAMES, FamilySpec, SourceSpec, Tex
 SPEC = FamilySpec(
     name="thinking",
     title="thinking",
+    description="An instruction, reasoning and an image, from which the model learns to plan an image.",
     source=SourceSpec(
         description="Instructions, reasoning and images",
         record_kind="image",
@@ -28,7 +29,6 @@ SPEC = FamilySpec(
     written_stage="thinking/written",
     joins_finetuning=False,
     command_label=None,
-    export_formats=(),
     default_weight=None,
     reserved_names=f"{IMAGE_NAMES} instruction reasoning no_instruction instruction_long no_reasoning "
     "reasoning_long only_repeats",

@@ -5,6 +5,7 @@ from nextscale.infra.family_spec import FamilySpec, SourceSpec
 SPEC = FamilySpec(
     name="understanding",
     title="understanding",
+    description="Questions and answers about an image, from which the model learns to describe images.",
     source=SourceSpec(
         description="Dialogues about images",
         record_kind="dialogue",

@@ -5,6 +5,7 @@ from nextscale.infra.family_spec import IMAGE_KEYS, IMAGE_NAMES, FamilySpec, Sou
 SPEC = FamilySpec(
     name="video",
     title="video",
+    description="Frames of a clip with their texts, from which the model learns what happens next.",
     source=SourceSpec(
         description="Videos",
         record_kind="video",
@@ -27,7 +28,6 @@ SPEC = FamilySpec(
     is_held_out_by_group=True,
     stage_units={"video/imported": "videos"},
     command_label="next frame",
-    export_formats=(),
     default_weight=None,
     reserved_names=f"{IMAGE_NAMES} start end fps rated looks_rank clarity_rank crop class intervals change "
     "speed camera camera_kind magnitude direction_variance frames frame_measures short "

@@ -5,6 +5,7 @@ from nextscale.infra.family_spec import IMAGE_NAMES, FamilySpec, SourceSpec
 SPEC = FamilySpec(
     name="web",
     title="web pages",
+    description="A web page's texts and images in order, from which the model learns to mix both.",
     source=SourceSpec(
         description="Web pages with their images",
         record_kind="page",
