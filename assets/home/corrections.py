@@ -88,6 +88,17 @@ def undo_action(home: str, number: int | None, *, is_redo: bool = False, revisio
     return next(one for one in change_log(home, change).history if one.number == number)
 
 
+def find_obstacle(log: Log, action: Action, *, is_redo: bool) -> str | None:
+    """Return the reason why `undo_action` would refuse to undo or redo an action, or None if it would not."""
+    if is_redo:
+        is_withdrawn = any(one.number == action.number for one in log.withdrawn)
+        later = _find_later(log, action, _overrules) if is_withdrawn else None
+        return later and f"correction {later.number} would overrule it"
+    # Actions store whole texts, so a later text would still contain the change that is being undone.
+    later = _find_later(log, action, _rewrites) if action.kind == "text" else None
+    return later and f"correction {later.number} has changed the same text again"
+
+
 def mark_applied(home: str) -> None:
     """Let the pending actions affect the pipeline, and remove the actions that were undone."""
 
@@ -133,9 +144,8 @@ def _find_latest(log: Log, is_redo: bool) -> int:
 
 def _undo(log: Log, action: Action) -> Log:
     """Withdraw a pending action, or mark an applied action as undone."""
-    # Actions store whole texts, so a later text would still contain the change that is being undone.
-    if later := _find_later(log, action, _rewrites):
-        raise UserError(f"correction {later.number} has changed the same text again", fix="Undo that first")
+    if obstacle := find_obstacle(log, action, is_redo=False):
+        raise UserError(obstacle, fix="Undo that first")
     if action.state != "pending":
         return _store(log, action.model_copy(update={"state": "undone"}))
     left = tuple(one for one in log.actions if one is not action)
@@ -146,8 +156,8 @@ def _redo(log: Log, action: Action) -> Log:
     """Make a withdrawn action pending again, or an undone action applied."""
     if action.state != "pending":
         return _store(log, action.model_copy(update={"state": "applied"}))
-    if later := _find_later(log, action, _overrules):
-        raise UserError(f"correction {later.number} would overrule it", fix="Undo that first")
+    if obstacle := find_obstacle(log, action, is_redo=True):
+        raise UserError(obstacle, fix="Undo that first")
     return _store(log, action)
 
 

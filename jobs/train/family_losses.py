@@ -10,6 +10,7 @@ from __future__ import annotations
 import math
 import re
 from collections.abc import Sequence
+from functools import lru_cache
 from statistics import fmean, median_low, stdev
 from typing import Literal
 
@@ -143,3 +144,23 @@ def read_family_losses(run: str, step: int) -> dict[str, FamilyLoss]:
         return _File.model_validate_json(storage.read_bytes(max(earlier))).families if earlier else {}
     except ValidationError:
         return {}
+
+
+def read_family_curves(run: str) -> dict[str, dict[int, float]]:
+    """Read each family's held-out loss by step. Step 0 is the measurement before the first step."""
+    curves: dict[str, dict[int, float]] = {}
+    for file in sorted(storage.list_files(storage.join(run, _FOLDER)), key=lambda file: file.uri):
+        if found := _FILE.fullmatch(file.uri):
+            for family, loss in _read_latest_losses(file.uri, file.version).items():
+                curves.setdefault(family, {})[int(found[1])] = loss
+    return curves
+
+
+@lru_cache(maxsize=10_000)
+def _read_latest_losses(uri: str, _version: str) -> dict[str, float]:
+    """Read each family's loss from one file. The web UI polls all files, so the result is cached."""
+    try:
+        families = _File.model_validate_json(storage.find_bytes(uri) or b"").families
+    except ValidationError:
+        return {}
+    return {family: one.latest.loss for family, one in families.items()}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import replace
 from typing import Any
@@ -18,36 +19,67 @@ from nextscale.infra.reporter import Reporter, SilentReporter
 from nextscale.jobs.common.fingerprints.places import as_compared
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.pipelines.workspace.home import Workspace, resume, was_begun
+from nextscale.pipelines.workspace.models.current import follow_recipe, make_current
 from nextscale.pipelines.workspace.models.experiments import mark_experiment
+from nextscale.pipelines.workspace.models.resolve import stored_models
 from nextscale.pipelines.workspace.models.stored_model import StoredModel
 from nextscale.pipelines.workspace.recipes.drafting import adopt_recipe
 from nextscale.pipelines.workspace.recipes.recipe_changes import list_changes
 
 
-def adopt_model(model: StoredModel) -> dict[str, Any]:
-    """Make the recipe that trained a model the home's recipe, and return the changed values by dotted key.
-
-    Nothing is trained, and nothing changes if the model belongs to the home's recipe already.
+def find_adopted_recipe(model: StoredModel) -> Recipe:
+    """Return the recipe that the home gets by adopting a model.
 
     Raises:
-        UserError: the model is a checkpoint, its recipe was not recorded, or the home is read-only.
+        UserError: the model is a checkpoint, or its recipe was not recorded.
     """
-    before = model.workspace
     if model.step:
         raise UserError(
             "is a checkpoint, and settings belong to a whole training", model.name, "Omit the step"
         )
     if model.stored.recipe is None:
-        raise UserError("its recipe was not recorded", model.name, "Name the model with --model instead")
-    before.require_writable()
+        raise UserError("its recipe was not recorded", model.name, "Use --keep-settings to make it current")
+    own = model.workspace.recipe
     if model.stored.is_current:
-        record_finished_outputs(
-            before, before.recipe
-        )  # An interrupted adoption may have stored only the recipe.
+        return own
+    return model.stored.recipe.model_copy(update={"forgotten": own.forgotten})
+
+
+def adopt_model(model: StoredModel, keep_settings: bool = False, dry_run: bool = False) -> dict[str, Any]:
+    """Make a model current and its recipe the home's, and return the changed values by dotted key.
+
+    Nothing is trained. If the recipe has a later stage that was trained from the model, that stage's model
+    becomes current instead.
+
+    Args:
+        keep_settings: whether to leave the recipe as it is, and to make exactly this model current.
+        dry_run: whether to only return the changes.
+
+    Raises:
+        UserError: the model is a checkpoint, its recipe was not recorded, or the home is read-only.
+    """
+    before = model.workspace
+    if keep_settings:
+        if not dry_run:
+            make_current(model)
         return {}
-    recipe = model.stored.recipe.model_copy(update={"forgotten": before.recipe.forgotten})
-    record_finished_outputs(adopt_recipe(before.home, recipe, f"adopted from {model.title}"), before.recipe)
+    recipe = find_adopted_recipe(model)
+    if not dry_run:
+        before.require_writable()
+        origin = f"adopted from {model.title}"
+        after = before if model.stored.is_current else adopt_recipe(before.home, recipe, origin)
+        # This also completes an interrupted adoption, which may have stored only the recipe.
+        record_finished_outputs(after, before.recipe)
+        _make_adopted_current(model, stored_models(after))
     return list_changes(before.recipe, recipe)
+
+
+def _make_adopted_current(model: StoredModel, models: Sequence[StoredModel]) -> None:
+    adopted = next(one for one in models if one.place.folder == model.place.folder)
+    if adopted.place.manifest and not adopted.stored.is_current:
+        make_current(adopted)  # Its data has changed, so no recipe leads to it.
+    else:
+        follow_recipe(models)
 
 
 def require_experiment_base(workspace: Workspace, option: str) -> None:

@@ -49,6 +49,8 @@ from nextscale.pipelines.api.suggested_commands import command
 from nextscale.pipelines.api.views import View, make_view
 from nextscale.pipelines.workspace.data.correction_warnings import read_correction_warnings
 from nextscale.pipelines.workspace.home import Workspace, resume
+from nextscale.pipelines.workspace.models.current import follow_recipe, hold_current_model
+from nextscale.pipelines.workspace.models.resolve import stored_models
 from nextscale.pipelines.workspace.recipes.variants import Run, runs_of
 
 Adoption = Literal["at_start", "on_success", "never"]
@@ -173,10 +175,12 @@ def build_experiment(
         UserError: `require_experiment_base` refuses the experiment, or the run failed.
     """
     require_experiment_base(workspace, "--adopt" if adopts else "--experiment")
+    hold_current_model(stored_models(resume(workspace.home)))
     try:
         made = build(workspace, select, rebuild, label, "on_success" if adopts else "never", data)
         if adopts:
             workspace.keep_recipe()
+            follow_recipe(stored_models(workspace))
         return replace(made, is_experiment=not adopts)
     finally:
         record_finished_outputs(resume(workspace.home), workspace.recipe)

@@ -23,6 +23,7 @@ from nextscale.jobs.train.checkpoint_files import folder_of, read_receipt
 from nextscale.pipelines.api.build import RunResult, SharedData, build, build_experiment
 from nextscale.pipelines.workspace.data.data_differences import compare_data
 from nextscale.pipelines.workspace.home import Workspace
+from nextscale.pipelines.workspace.models.current import find_recipes_model
 from nextscale.pipelines.workspace.models.model_data import find_packed_data
 from nextscale.pipelines.workspace.models.resolve import stored_models
 from nextscale.pipelines.workspace.models.retrain import (
@@ -40,9 +41,9 @@ from nextscale.pipelines.workspace.recipes.variants import runs_of
 
 
 def find_last_own_model(workspace: Workspace) -> StoredModel | None:
-    """Return the last model of the home's recipe if changed data has made it stale, and otherwise None.
+    """Return the last model of the home's recipe, even if changed data has made it stale, or else None.
 
-    The usual default would then be an earlier stage whose data is unchanged, or a newer experiment.
+    The current model may be another: an earlier stage whose data is unchanged, or one that the user chose.
     """
     recipe, models = workspace.recipe, stored_models(workspace)
     current = {one.place.folder for one in models if one.stored.is_current}
@@ -56,7 +57,9 @@ def find_last_own_model(workspace: Workspace) -> StoredModel | None:
         and (one.recipe.model, one.recipe.training_seed) == (recipe.model, recipe.training_seed)
         and current <= {earlier.place.folder for earlier in one.trainings()}
     ]
-    return max(reversed(own), key=lambda one: recipe.trainings.index(one.stage), default=None)
+    return max(
+        reversed(own), key=lambda one: recipe.trainings.index(one.stage), default=find_recipes_model(models)
+    )
 
 
 def continue_model(model: StoredModel, more: int, experiment: bool = False, adopt: bool = False) -> RunResult:

@@ -199,18 +199,28 @@ class Project:
         workspace = draft_with_fit(self.home, self._recipe, self._overrides, self._fit, unset=self._unset)
         write_short_recipe(workspace, Path(path))
 
-    def adopt(self, model: str) -> dict[str, Any]:
-        """Make the recipe that trained a model the home's recipe, and return the changed values by key.
+    def current_model(self) -> str | None:
+        """Return the name of the model that is used if none is named, or None if none has finished."""
+        from nextscale.pipelines.workspace.models.current import find_current_model
+        from nextscale.pipelines.workspace.models.resolve import stored_models
+
+        model = find_current_model(stored_models(self._workspace()))
+        return model.title if model else None
+
+    def adopt(self, model: str, *, keep_settings: bool = False, dry_run: bool = False) -> dict[str, Any]:
+        """Make a model current and its recipe the home's, and return the changed values by key.
 
         Args:
             model: the model, as `nextscale models` names it.
+            keep_settings: whether to only make the model current, and leave the recipe as it is.
+            dry_run: whether to only return the changes.
         """
         from nextscale.pipelines.api.adoption import adopt_model
         from nextscale.pipelines.api.host_process import protect_host_process
         from nextscale.pipelines.workspace.models.resolve import find_stored
 
         with protect_host_process():
-            return adopt_model(find_stored(model, self.home, None, finished=False))
+            return adopt_model(find_stored(model, self.home, None, finished=False), keep_settings, dry_run)
 
     def compare(self, *models: str) -> dict[str, Any]:
         """Compare the named models, or else the recipe's variants, as `nextscale compare --json` does."""

@@ -157,14 +157,16 @@ def _show(home: str, plan: CleaningPlan) -> None:
     from rich.markup import escape
 
     from nextscale.pipelines.api.console import make_console, start_table
+    from nextscale.pipelines.workspace.models.current import find_current_model
     from nextscale.pipelines.workspace.models.experiments import find_winners
 
     models, usage, folders, images = plan.models, plan.usage, plan.folders, plan.images
     table = start_table(("output", "state"), ("size", "in checkpoints", "to remove"))
     rows: dict[tuple[str, str], list[str]] = defaultdict(list)
-    best = find_winners(home, models)
+    best, current = find_winners(home, models), find_current_model(models)
     for model in models:
-        state = "best" if model.place.folder in best else "current" if model.stored.is_current else "stale"
+        state = "current" if model is current else "fresh" if model.stored.is_current else "stale"
+        state = "best" if model.place.folder in best else state
         rows[model.title, "pinned" if model.label.pinned else state].append(model.place.folder)
     for folder in sorted(usage.outputs.keys() - {model.place.folder for model in models}):
         area, name, *_ = folder.removeprefix(f"{home}/").split("/")

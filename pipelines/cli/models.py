@@ -36,8 +36,9 @@ def models(home: HomeOption = None, as_json: JsonOption = False) -> None:
 
     from nextscale.pipelines.api.console import make_console, start_table
     from nextscale.pipelines.workspace.home import resume, was_begun
+    from nextscale.pipelines.workspace.models.current import find_current_model
     from nextscale.pipelines.workspace.models.ranking import find_best
-    from nextscale.pipelines.workspace.models.resolve import find_current_model, stored_models
+    from nextscale.pipelines.workspace.models.resolve import stored_models
 
     shipped = f"shipped with nextscale: {', '.join(shipped_models())}"
     if home is None and not as_json and not was_begun(home):

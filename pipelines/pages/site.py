@@ -72,6 +72,7 @@ class Site:
         with _RECIPE_LOCK:
             self.commands.require_settled()
             yield
+            self.commands.dismiss()  # Its result belongs to the earlier recipe.
             self.home.look()  # This refreshes Dagster's local copy of a remote recipe.
             self.reload()
 

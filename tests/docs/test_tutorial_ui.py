@@ -169,7 +169,10 @@ class Visit:
         self.browser.get(f"{self.address}/training")
         assert self.project.recipe("stages.finetune.learning_rate")[0]["value"] == 0.0015
         (best,) = self.read_all("[data-model]:has(.best) th a")
-        self.press("Adopt", "[data-model]:has(.best) button")
+        self.press("Adopt…", "[data-model]:has(.best) button")
+        sees(self.browser, ["stages.finetune.learning_rate", "stages.finetune.steps"])
+        self.press("Adopt the settings")
+        self.find("#trainings")
         self.wait(lambda: not self.read_all("[data-model]:has(.best) button"), "the model to be adopted")
         self.wait(lambda: not self.read_all(".queue li"), "the queue to be empty")
         assert self.read_all("[data-model]:has(.current) th a") == [best]

@@ -114,7 +114,7 @@ def test_a_dataset_is_built_corrected_trained_on_and_exported(browser, published
     click(browser, "Save the text")
     sees(browser, ["pending: new text"])
     click(browser, "Review and apply", "a")
-    sees(browser, ["These assets will run again: t2i/corrected, tokens/t2i"])
+    sees(browser, ["Apply builds t2i/corrected.", "also builds tokens/t2i"])
     foreign = {"Origin": "https://example.com", "Sec-Fetch-Site": "cross-site"}
     for path in ("/corrections/apply", "/corrections/undo/", "/start/inspect", "/dataset/t2i", "/embed"):
         assert httpx.post(f"{address}{path}", headers=foreign).status_code == 403

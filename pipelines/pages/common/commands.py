@@ -26,6 +26,8 @@ from nextscale.pipelines.pages.training.launch_queue import LaunchQueue
 MAX_EXPORTS = 2
 """The maximum number of exports that run at once. Each loads a model."""
 
+SUCCESS_SECONDS = 300
+
 
 class Commands:
     """A runner for the web UI's subprocesses: one pipeline command at a time, exports, and TensorBoard."""
@@ -69,7 +71,7 @@ class Commands:
 
     def is_busy(self) -> bool:
         """Return whether the command from `start` is still running."""
-        return self._last is not None and self._last.child.is_running()
+        return (last := self._last) is not None and last.child.is_running()
 
     def require_idle(self) -> None:
         """Raise a `UserError` if a command is still running."""
@@ -83,8 +85,20 @@ class Commands:
             raise UserError("the queue is not empty", fix="Wait, or cancel its requests on the Training page")
 
     def told(self) -> Told | None:
-        """Return the status and latest output of the last command, or None if no command was started."""
-        return self._last.read_status() if self._last else None
+        """Return the status and latest output of the last command, or None if there is nothing to report.
+
+        A success is reported for `SUCCESS_SECONDS`, and a failure until it is dismissed.
+        """
+        if (last := self._last) is None:
+            return None
+        status = last.read_status()
+        return None if status.code == 0 and last.seconds_since_end > SUCCESS_SECONDS else status
+
+    def dismiss(self) -> None:
+        """Stop reporting the last command, unless it is still running."""
+        with self._lock:
+            if not self.is_busy():
+                self._last = None
 
     def stop(self) -> None:
         """Interrupt the running command. It resumes its work if it is started again."""

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 import shlex
 import sys
+import time
 from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
@@ -41,12 +42,20 @@ class RunningCommand:
     def __init__(self, arguments: Sequence[str], home: str, folder: Path) -> None:
         self.line = shlex.join(["nextscale", *arguments])
         self._position: tuple[int, int] | None = None
+        self._ended: float | None = None
         command = [sys.executable, "-P", "-u", "-c", _MAIN, *arguments, "--home", home]
         self.child = Child(command, log=TemporaryFile(dir=folder))  # noqa: SIM115
+
+    @property
+    def seconds_since_end(self) -> float:
+        """The time since `read_status` first found that the command has ended, or 0 until then."""
+        return 0 if self._ended is None else time.monotonic() - self._ended
 
     def read_status(self) -> Told:
         """Return the command's exit code, if it has ended, and its latest output."""
         code, printed = self.child.process.poll(), self.child.printed()
+        if code is not None and self._ended is None:
+            self._ended = time.monotonic()
         # A long job pushes its first line out of the end of the log, so the position is kept.
         if last := _POSITION.match(printed, printed.rfind(": started (asset ")):
             self._position = (int(last[1].replace(",", "")), int(last[2].replace(",", "")))

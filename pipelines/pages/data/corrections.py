@@ -8,7 +8,7 @@ from typing import Annotated, Literal
 from fastapi import APIRouter, Form, Request, Response
 from fastapi.responses import JSONResponse, RedirectResponse
 
-from nextscale.assets.home.corrections import read_corrections, undo_action
+from nextscale.assets.home.corrections import find_obstacle, read_corrections, undo_action
 from nextscale.infra.errors import UserError
 from nextscale.jobs.curate.corrections.log import Action, Kind, Target
 from nextscale.pipelines.pages.common.snapshot import Snapshot
@@ -21,9 +21,9 @@ from nextscale.pipelines.pages.training.launch_request import LaunchRequest
 from nextscale.pipelines.workspace.data.corrections import (
     apply_corrections,
     explain_refusal,
-    list_affected_assets,
     make_target,
     may_be_copy,
+    preview_corrections,
 )
 from nextscale.pipelines.workspace.data.matched_corrections import MatchedCorrections
 from nextscale.pipelines.workspace.home import Workspace, resume
@@ -54,15 +54,17 @@ def describe_skipped(count: int) -> str:
 def corrections(site: Here) -> Response:
     """Render the list of corrections, with the assets that applying the pending ones will build again."""
     home, log = site.home.look(), read_log_or_empty(site)
-    affected = list_affected_assets(Workspace(site.home.uri, home.project.recipe)) if log.unapplied else []
+    workspace, actions = Workspace(site.home.uri, home.project.recipe), log.log.history[::-1][:_ACTIONS_SHOWN]
+    documents, rest = preview_corrections(workspace) if log.unapplied else ([], [])
     return site.page(
         "corrections",
         log=log,
-        actions=log.log.history[::-1][:_ACTIONS_SHOWN],
+        actions=[(one, find_obstacle(log.log, one, is_redo=one.state == "undone")) for one in actions],
         names_shown=_NAMES_SHOWN,
         forgotten=home.forgotten,
-        affected=affected,
-        trainings=[key for key in affected if key.startswith("training/")],
+        documents=documents,
+        rest=rest,
+        trainings=[key for key in rest if key.startswith("training/")],
     )
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
+from contextlib import suppress
 from typing import Annotated, Any
 
 import dagster as dg
@@ -19,6 +20,7 @@ from nextscale.infra.files import storage
 from nextscale.infra.outputs.manifest import Output, digest
 from nextscale.jobs.train.progress import read_standing
 from nextscale.jobs.train.so_far import name_of
+from nextscale.pipelines.pages.common.home_models import open_for_request
 from nextscale.pipelines.pages.common.snapshot import Snapshot, Stage
 from nextscale.pipelines.pages.data.add_data import is_empty, start
 from nextscale.pipelines.pages.data.thresholds import limits_of
@@ -30,7 +32,10 @@ from nextscale.pipelines.pages.training.charts import describe_training
 from nextscale.pipelines.pages.training.launch_request import LaunchRequest
 from nextscale.pipelines.pages.training.watching import TrainingSnapshot
 from nextscale.pipelines.workspace.data.flows import describe_forgotten, find_flows
+from nextscale.pipelines.workspace.models.current import FILE as CHOICE
+from nextscale.pipelines.workspace.models.current import find_current_model
 from nextscale.pipelines.workspace.models.labels import get_title, read_labels
+from nextscale.pipelines.workspace.models.resolve import stored_models
 from nextscale.pipelines.workspace.models.series import with_end_values
 
 PARTS = ("Curation", "Tokens", "Training", "Benchmarks")
@@ -58,7 +63,8 @@ def overview(site: Here, seen: str = "") -> Response:
     ):
         return start(site)
     forgotten = describe_forgotten(site.home.uri)
-    version = digest([home.version, repr(activity), repr(home.inventories), forgotten])[:16]
+    choice = storage.find_bytes(storage.join(site.home.uri, CHOICE))
+    version = digest([home.version, repr([activity, home.inventories, choice]), forgotten])[:16]
     if seen == version:
         return Response(status_code=204)
     counts = {key: stage.counts for key, stage in home.stages.items() if stage.outputs}
@@ -71,6 +77,7 @@ def overview(site: Here, seen: str = "") -> Response:
         "overview",
         home=home,
         steps=list_steps(home),
+        current=_find_current(home),
         shown=shown,
         families=SPECS,
         lanes=_group_into_lanes(home),
@@ -79,6 +86,15 @@ def overview(site: Here, seen: str = "") -> Response:
         version=version,
         **activity,
     )
+
+
+def _find_current(home: Snapshot) -> dict[str, Any] | None:
+    """Return the name, title and number of steps of the current model, or None if there is none."""
+    # The Training page reports a damaged file of choices or labels, which must not hide the pipeline.
+    with suppress(UserError):
+        if model := find_current_model(stored_models(open_for_request(home))):
+            return {"name": model.name, "title": model.title, "steps": model.length}
+    return None
 
 
 def _group_into_lanes(home: Snapshot) -> dict[str, dict[str, list[Stage]]]:
@@ -151,6 +167,13 @@ def run(
 def stop(site: Here) -> Response:
     """Interrupt the command that was started from the web UI."""
     site.commands.stop()
+    return RedirectResponse("/", 303)
+
+
+@routes.post("/dismiss")
+def dismiss(site: Here) -> Response:
+    """Stop showing the command that has ended last."""
+    site.commands.dismiss()
     return RedirectResponse("/", 303)
 
 

@@ -29,7 +29,7 @@ class Step:
 
     @property
     def size(self) -> int:
-        """The number of documents, packs or training steps in the step's results."""
+        """The number of documents or packs in the step's results."""
         if not self.counted:
             built = {one.key: one for one in self.stages if one.outputs}
             datasets = find_datasets(one.asset for one in self.stages).values()
@@ -54,6 +54,6 @@ def list_steps(home: Snapshot) -> dict[StepName, Step]:
         "curation": Step([one for one in home.stages.values() if one.family and one.asset.tokens]),
         "tokens": Step(find("tokens/")),
         "packs": Step(find("packs/"), "packs"),
-        "training": Step(find("training/"), "steps"),
+        "training": Step(find("training/")),
     }
     return {name: step for name, step in steps.items() if step.stages}

@@ -15,6 +15,7 @@ from nextscale.jobs.common.recipe.merge import Setting, get_value, is_within
 from nextscale.pipelines.pages.common.snapshot import Snapshot
 from nextscale.pipelines.pages.settings.setting_fields import list_fields
 from nextscale.pipelines.workspace.home import Workspace
+from nextscale.pipelines.workspace.pending_work import list_assets_to_build
 from nextscale.pipelines.workspace.recipes.drafting import finish_draft, start_draft
 from nextscale.pipelines.workspace.recipes.fit import apply_fit
 from nextscale.pipelines.workspace.recipes.recipe_draft import Draft
@@ -94,11 +95,6 @@ def _add_setting(draft: Draft, setting: Setting) -> Draft:
 
 def list_unbuilt(home: Snapshot, edited: Workspace) -> tuple[list[str], list[str]]:
     """Return the assets that must be built because of the edits, and the assets that were due anyway."""
-    project = edited.project()
-    unbuilt = dict.fromkeys(
-        one.asset
-        for one in edited.statuses()
-        if not (one.is_usable or (one.folder and project.find_manifest(one.folder)))
-    )
+    unbuilt = list_assets_to_build(edited)
     due = [key for key in unbuilt if key in home.stages and not home.stages[key].is_usable]
     return [key for key in unbuilt if key not in due], due

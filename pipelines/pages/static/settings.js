@@ -20,6 +20,7 @@ function previewEdits({ target }) {
   bar.hidden = !form.querySelector(".edited");
   save.disabled = true;
   clearError();
+  document.querySelector(".saved")?.remove();
   effects.textContent = "Checking…";
   htmx.trigger(effects, "htmx:abort"); // The preview of earlier values must not enable the button.
   htmx.trigger(effects, "edited");
@@ -43,6 +44,11 @@ addEventListener("beforeunload", (event) => {
   if (!bar.hidden) event.preventDefault();
 });
 if (time) showDailyTime();
+
+// A reload must not report the earlier save again.
+const address = new URL(location);
+address.searchParams.delete("saved");
+history.replaceState(null, "", address);
 
 // On a phone, the current section can lie beyond the edge of the screen.
 const section = document.querySelector(".settings-page nav [aria-current]");

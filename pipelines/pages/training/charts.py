@@ -16,11 +16,13 @@ import numpy as np
 import numpy.typing as npt
 from fastapi import APIRouter, Query
 
+from nextscale.jobs.train.family_losses import read_family_curves
 from nextscale.pipelines.pages.site import Here, link
 from nextscale.pipelines.pages.training.watching import Run, TrainingSnapshot, folder_of
 from nextscale.pipelines.workspace.models.comparison import CurveSource
 from nextscale.pipelines.workspace.models.labels import run_of
 from nextscale.pipelines.workspace.models.series import (
+    FAMILY_LOSS,
     HELD_OUT_LOSS,
     LOSS,
     count_seconds,
@@ -58,6 +60,8 @@ def describe_training(folder: str, only_loss: bool = False) -> dict[str, list[di
     if rewards := read_series(folder, ["reward/*"]):
         # The policy loss stays near 0, whatever the model learns.
         charts = {"reward": {name.partition("/")[2]: name for name in rewards}}
+    if families := read_family_curves(folder):
+        charts["held-out loss by family"] = {name: FAMILY_LOSS + name for name in families}
     if not only_loss:
         known = read_series(folder, [name for lines in _TRAINING_CHARTS.values() for name in lines.values()])
         for title, lines in _TRAINING_CHARTS.items():

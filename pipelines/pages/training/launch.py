@@ -19,6 +19,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.jobs.train.progress import running_trainings
 from nextscale.jobs.train.stopping import ask_to_stop
+from nextscale.pipelines.api.adoption import find_adopted_recipe
 from nextscale.pipelines.cli.arguments.output_file import require_new_folder
 from nextscale.pipelines.pages.common.home_models import find_home_model, open_for_request
 from nextscale.pipelines.pages.common.snapshot import Snapshot
@@ -28,8 +29,16 @@ from nextscale.pipelines.pages.training.launch_form import read_sweep
 from nextscale.pipelines.pages.training.launch_request import Hyperparameters, LaunchRequest
 from nextscale.pipelines.workspace.home import Workspace, resume
 from nextscale.pipelines.workspace.models.comparison import Variant
+from nextscale.pipelines.workspace.models.current import make_current
 from nextscale.pipelines.workspace.models.experiments import is_experiment
-from nextscale.pipelines.workspace.models.retrain import archive_recipe, prepare_continuation, selection_of
+from nextscale.pipelines.workspace.models.retrain import (
+    archive_recipe,
+    find_own_recipe,
+    prepare_continuation,
+    selection_of,
+)
+from nextscale.pipelines.workspace.models.stored_model import StoredModel
+from nextscale.pipelines.workspace.pending_work import list_assets_to_build
 from nextscale.pipelines.workspace.recipes.variants import differences
 from nextscale.pipelines.workspace.work_estimate import duration, estimate_seconds
 
@@ -49,16 +58,12 @@ def plan(request: Request, site: Here) -> Response:
     site.commands.queue.require_unused_names([trial.name for trial in sweep.trials])
     before, stage, first = sweep.workspace.recipe, sweep.stage, sweep.trials[0]
     workspace = sweep.apply(first)
-    assets = job_assets(workspace.recipe)
-    needed = select(assets, selection_of(workspace.recipe, stage), upstream=True)
-    left = {
-        one.asset for one in workspace.statuses() if not (one.is_usable or _is_there(workspace, one.folder))
-    }
-    changes = differences(before, workspace.recipe)
+    assets, selection = job_assets(workspace.recipe), selection_of(workspace.recipe, stage)
+    changes, restarted = differences(before, workspace.recipe), set[str]()
     if start := first.given.start_from:
-        left |= {one.key for one in select(assets, f"training/{stage}+")}
+        restarted = {one.key for one in select(assets, f"training/{stage}+")}
         changes[f"stages.{stage}.start_from"] = before.stages[stage].start_from, start
-    to_build = [one.key for one in needed if one.key in left]
+    to_build = list_assets_to_build(workspace, selection, restarted)
     seconds = estimate_seconds(_with_surveyed_sources(workspace, home), to_build) if to_build else None
     return site.page(
         "plan",
@@ -68,7 +73,8 @@ def plan(request: Request, site: Here) -> Response:
         ],
         changes=Variant(changes, [], {}).described,
         restarts=workspace.recipe.stages[stage].restarts,
-        reused=len(needed) - len(to_build),
+        adopts=sweep.adopts,
+        reused=len(select(assets, selection, upstream=True)) - len(to_build),
         to_build=to_build,
         time=seconds and duration(sum(seconds.values())),
     )
@@ -79,17 +85,13 @@ def _with_surveyed_sources(workspace: Workspace, home: Snapshot) -> Workspace:
     return Workspace(workspace.home, workspace.recipe.model_copy(update={"expected": home.source_sizes}))
 
 
-def _is_there(workspace: Workspace, folder: str | None) -> bool:
-    return folder is not None and workspace.project().find_manifest(folder) is not None
-
-
 @routes.post("/launch")
 def launch(site: Here, form: Fields) -> Response:
     """Queue a training of a stage for each combination of the form's values."""
     sweep = read_sweep(resume(site.home.uri), site.home.look(), form)
     for trial in sweep.trials:
         sweep.apply(trial)  # Validate the values now, so that the form shows any error.
-    recipe, adopts = archive_recipe(sweep.workspace), len(sweep.trials) == 1
+    recipe, adopts = archive_recipe(sweep.workspace), sweep.adopts
     request = partial(
         LaunchRequest, action="train", target=sweep.stage, recipe=recipe, note=sweep.note, adopts=adopts
     )
@@ -104,11 +106,37 @@ def start_continuation(
     """Queue `nextscale continue`, to resume a stopped training or add steps to a finished one."""
     found = find_home_model(open_for_request(site.home.look()), model, finished=False)
     prepare_continuation(found, steps)  # Validate the request now, so that the page shows any error.
-    given = Hyperparameters(steps=steps or None)
+    given, adopts = Hyperparameters(steps=steps or None), is_continued_for_project(found)
     site.commands.queue.submit(
-        [LaunchRequest(action="continue", target=found.name, given=given, adopts=not is_experiment(found))]
+        [LaunchRequest(action="continue", target=found.name, given=given, adopts=adopts)]
     )
     return RedirectResponse("/training", 303)
+
+
+def is_continued_for_project(model: StoredModel) -> bool:
+    """Return whether continuing a model changes the project's recipe, and is therefore no experiment.
+
+    A finished model qualifies only if it has the project's settings, so that nothing but its length changes.
+    """
+    if model.stored.recipe is None or is_experiment(model):
+        return False
+    return not (model.place.manifest and differences(model.workspace.recipe, find_own_recipe(model)))
+
+
+@routes.post("/current")
+def choose_current(site: Here, model: Annotated[str, Form()]) -> Response:
+    """Make a finished model current. This changes no setting, so it does not wait for the queue."""
+    make_current(find_home_model(open_for_request(site.home.look()), model))
+    return RedirectResponse("/training", 303)
+
+
+@routes.get("/adopt")
+def preview_adoption(site: Here, model: str) -> Response:
+    """Render the settings that adopting a model would change, and the assets that the next run would build."""
+    found = find_home_model(open_for_request(site.home.look()), model.partition("@")[0], finished=False)
+    after = Workspace(site.home.uri, find_adopted_recipe(found))
+    changes = differences(found.workspace.recipe, after.recipe)
+    return site.page("adopt", model=found, changes=changes, to_build=list_assets_to_build(after))
 
 
 @routes.post("/adopt")

@@ -62,6 +62,8 @@ class Sweep:
     stage: str
     trials: list[Trial]
     note: str
+    adopts: bool
+    """Whether the launch trains the project's own model, and is therefore no experiment."""
 
     def apply(self, trial: Trial) -> Workspace:
         """Return the workspace with a trial's hyperparameters applied, except for a new `start_from`.
@@ -113,7 +115,9 @@ def read_sweep(workspace: Workspace, home: Snapshot, form: Mapping[str, str]) ->
         trial = Trial("-".join([name, *swept]) if name else "", given)
         check_label(workspace.home, trial.name, note, recipe.trainings)
         trials.setdefault(trial.given.model_dump_json(), trial)  # `1e-3, 0.001` is one training.
-    return Sweep(workspace, stage, list(trials.values()), note)
+    first, *others = trials.values()
+    adopts = not others and (bool(form.get("adopt")) or first.given == Hyperparameters())
+    return Sweep(workspace, stage, [first, *others], note, adopts)
 
 
 def _is_continued(workspace: Workspace, stage: str, restarts: Sequence[int]) -> bool:

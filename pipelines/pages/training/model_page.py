@@ -9,10 +9,12 @@ from nextscale.pipelines.pages.common.home_models import find_home_model, open_f
 from nextscale.pipelines.pages.common.lineage_graph import build_model_graph
 from nextscale.pipelines.pages.site import Here
 from nextscale.pipelines.pages.training.charts import describe_training
+from nextscale.pipelines.pages.training.launch import is_continued_for_project
 from nextscale.pipelines.pages.training.training_table import build_rows
 from nextscale.pipelines.pages.training.watching import TrainingSnapshot
+from nextscale.pipelines.workspace.models.current import find_current_model
 from nextscale.pipelines.workspace.models.labels import read_labels
-from nextscale.pipelines.workspace.models.resolve import find_current_model, stored_models
+from nextscale.pipelines.workspace.models.resolve import stored_models
 from nextscale.pipelines.workspace.models.series import HELD_OUT_LOSS, read_series
 
 routes = APIRouter()
@@ -56,5 +58,6 @@ def model(site: Here, name: str, seen: str = "") -> Response:
         charts=describe_training(folder),
         checkpoints=checkpoints,
         exports=exports,
+        continues_project=is_continued_for_project(found),
         graph=build_model_graph(home, found, models, labels),
     )

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections import defaultdict
+from collections.abc import Sequence
 from typing import Annotated, Any
 
 from fastapi import APIRouter, Query, Response
@@ -29,10 +30,11 @@ from nextscale.pipelines.pages.training.training_table import (
     filter_rows,
     sort_rows,
 )
-from nextscale.pipelines.pages.training.watching import TrainingSnapshot
+from nextscale.pipelines.pages.training.watching import Run, TrainingSnapshot, folder_of
 from nextscale.pipelines.workspace.home import resume
+from nextscale.pipelines.workspace.models.current import find_current_model
 from nextscale.pipelines.workspace.models.labels import get_title, read_labels
-from nextscale.pipelines.workspace.models.resolve import find_current_model, stored_models
+from nextscale.pipelines.workspace.models.resolve import stored_models
 
 PAGE = 24
 """The number of prompts on one page of the table of samples."""
@@ -64,10 +66,11 @@ def training(
     base = resume(site.home.uri).recipe
     forms = list(base.stages)
     stage = stage if stage in forms else next(reversed(forms), "")
+    table = _build_table(home, words, sort)
     return site.page(
         "training",
-        activity=_read_activity(site),
-        table=_build_table(home, words, sort),
+        activity=_read_activity(site, [one.model.place.folder for one in table["every"][:1]]),
+        table=table,
         forms=forms,
         stage=stage,
         fields=fields_of(base, stage) if stage else {},
@@ -91,9 +94,12 @@ def read_fixed_samples(home: Snapshot, stage: str) -> list[tuple[dict[str, Any],
 
 
 @routes.get("/training/activity")
-def show_activity(site: Here, seen: str = "") -> Response:
-    """Render the running trainings and the queue, or respond with 204 if the version `seen` is current."""
-    activity = _read_activity(site)
+def show_activity(site: Here, seen: str = "", run: Annotated[Run | None, Query()] = None) -> Response:
+    """Render the running trainings and the queue, or respond with 204 if the version `seen` is current.
+
+    If no training is running, the page keeps the chart of the training `run`, which it has shown last.
+    """
+    activity = _read_activity(site, [folder_of(site, run)] if run else [])
     if seen == activity["version"]:
         return Response(status_code=204)
     response = site.page("activity", activity=activity)
@@ -119,20 +125,28 @@ def trainings(
     return site.page("trainings", table=table | {"recipe": recipe or table["recipe"]})
 
 
-def _read_activity(site: Site) -> dict[str, Any]:
+def _read_activity(site: Site, latest: Sequence[str] = ()) -> dict[str, Any]:
+    """Read the queue and the running trainings. If none runs, the folders in `latest` are shown instead."""
     labels, queue = read_labels(site.home.uri), site.commands.queue.read_or_empty()
-    running = [TrainingSnapshot(one, get_title(one, labels)) for one in running_trainings(site.home.uri)]
+    running = running_trainings(site.home.uri)
+    snapshots = (TrainingSnapshot(one, get_title(one, labels)) for one in running or latest)
+    shown = [
+        (one, describe_training(one.folder, only_loss=True))
+        for one in snapshots
+        if running or one.losses.training is not None
+    ]
     told = None if site.read_only else site.commands.told()
     jobs = [] if running else find_running_jobs(site.home.uri)
     return {
         "jobs": jobs,
-        "running": [(one, describe_training(one.folder, only_loss=True)) for one in running],
+        "running": running,
+        "shown": shown,
         "queue": queue,
         "told": told,
         "is_busy": bool(running) or site.commands.is_busy() or any(one.state == "waiting" for one in queue),
-        "version": digest(repr([queue, told, jobs, [(one, one.standing, one.losses) for one in running]]))[
-            :16
-        ],
+        "version": digest(
+            repr([queue, told, jobs, [(one, one.standing, one.losses, charts) for one, charts in shown]])
+        )[:16],
     }
 
 

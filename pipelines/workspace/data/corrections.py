@@ -11,6 +11,7 @@ from nextscale.assets.curate.corrections import list_block_lists
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.corrections import mark_applied, read_corrections, with_corrections
 from nextscale.assets.home.locate import all_places
+from nextscale.assets.selection import select
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import SOURCE_SPECS, SPECS
 from nextscale.infra.outputs.document import format_id
@@ -18,6 +19,7 @@ from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.corrections.log import MAX_TEXT, Target
 from nextscale.jobs.curate.edit.settings import TargetTask
 from nextscale.pipelines.workspace.home import Workspace
+from nextscale.pipelines.workspace.pending_work import list_assets_to_build
 
 Row = Mapping[str, Any]
 
@@ -81,6 +83,19 @@ def list_affected_assets(workspace: Workspace) -> list[str]:
         if is_changed or not before or before.inputs != asset.inputs or set(affected) & set(asset.inputs):
             affected.append(asset.key)
     return affected
+
+
+def preview_corrections(workspace: Workspace) -> tuple[list[str], list[str]]:
+    """Return the assets that give the corrected documents, and the other assets that a whole run would build.
+
+    Both lists hold only the assets that must be built once the pending corrections are applied.
+    """
+    after = with_corrections(workspace.recipe, read_corrections(workspace.home).wanted_hashes)
+    unbuilt = list_assets_to_build(workspace, changed=list_affected_assets(workspace), recipe=after)
+    assets = job_assets(after)
+    correcting = ",".join(one.key for one in assets if one.corrects)
+    needed = {one.key for one in select(assets, correcting, upstream=True)} if correcting else set()
+    return [key for key in unbuilt if key in needed], [key for key in unbuilt if key not in needed]
 
 
 def apply_corrections(workspace: Workspace) -> list[str]:

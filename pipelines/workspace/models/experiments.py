@@ -41,6 +41,11 @@ def find_sweep_winner(model: StoredModel, models: Sequence[StoredModel]) -> Stor
     return next((one for one in reversed(rivals) if one.place.folder in best), model)
 
 
+def list_experiment_runs(home: str) -> set[str]:
+    """Return `<stage>/<fingerprint>` of every training that an experiment has started."""
+    return {"/".join(file.uri.split("/")[-2:]) for file in storage.list_files(storage.join(home, _FOLDER))}
+
+
 def _select_experiments(home: str, models: Sequence[StoredModel]) -> list[StoredModel]:
-    marked = {"/".join(file.uri.split("/")[-2:]) for file in storage.list_files(storage.join(home, _FOLDER))}
+    marked = list_experiment_runs(home)
     return [one for one in models if run_of(one.place.folder) in marked]

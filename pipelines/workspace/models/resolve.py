@@ -36,7 +36,7 @@ _ID = re.compile(r"(?:(?P<home>.*/)?checkpoints/|training/)?(?P<stage>[^/]+)/(?P
 def find_model(
     name: str | None, home: str | None = None, stage: str | None = None, step: str | None = None
 ) -> Description:
-    """Find the shipped, exported or stored model with a name. Without a name, find the home's last model.
+    """Find the shipped, exported or stored model with a name. Without a name, find the home's current model.
 
     `name` may also be the path of a home. If nothing is specified and the default home has no model, return
     the default shipped model.
@@ -64,7 +64,7 @@ def find_model(
 def find_stored(
     name: str | None, home: str | None, stage: str | None, step: str | None = None, finished: bool = True
 ) -> StoredModel:
-    """Open a home, and return its trained model with this name, or by default its last trained model.
+    """Open a home, and return its trained model with this name, or by default its current model.
 
     The home is `home` if given, else the home in the model's path, else the default home. `choose_model`
     describes `stage`, `step` and `finished`.
@@ -171,31 +171,12 @@ def stored_models(workspace: Workspace) -> list[StoredModel]:
     return sorted((StoredModel(workspace, one, checkpoints) for one in trainings), key=lambda one: one.date)
 
 
-def find_current_model(models: Sequence[StoredModel], finished: bool = True) -> StoredModel | None:
-    """Return the model that commands use if none is named, among stored models that are ordered oldest first.
-
-    This is the last trained stage of the home's recipe. If the recipe has none, it is the newest model, or
-    the winner of the sweep that the newest model belongs to.
-
-    Args:
-        finished: whether to consider only models whose training has finished.
-    """
-    models = [one for one in models if one.place.manifest or not finished]
-    if current := [one for one in models if one.stored.is_current]:
-        return max(current, key=lambda one: one.workspace.recipe.trainings.index(one.stage))
-    if not models:
-        return None
-    from nextscale.pipelines.workspace.models.experiments import find_sweep_winner
-
-    return find_sweep_winner(models[-1], models)
-
-
 def choose_model(
     workspace: Workspace, name: str | None, stage: str | None, finished: bool = True, step: str | None = None
 ) -> StoredModel:
-    """Select a stored model of the home by name, or else the last trained model of the current recipe.
+    """Select a stored model of the home by name, or else the current model (see `current.py`).
 
-    If the current recipe has no model yet, return a stale model and print its name to stderr.
+    If the current model does not belong to the home's recipe, its name is printed to stderr.
 
     Args:
         workspace: the home and its recipe.
@@ -207,6 +188,9 @@ def choose_model(
     Raises:
         UserError: there is no such model.
     """
+    # This import is slow: it loads every section of a recipe.
+    from nextscale.pipelines.workspace.models.current import find_current_model, find_recipes_model
+
     name = name and expand_name(workspace.home, name)
     if name is not None and (own := split_step(name))[1] is not None:
         if step is not None:
@@ -226,7 +210,8 @@ def choose_model(
     if model := find_current_model(models, finished):
         if not model.stored.is_current:
             others = "`nextscale models` lists all models"
-            print(f"model: {model.name}, which is stale; the recipe has none yet. {others}", file=sys.stderr)
+            why = "it was made current" if find_recipes_model(models) else "the recipe has none yet"
+            print(f"model: {model.name}, which is stale; {why}. {others}", file=sys.stderr)
         return model
     if not finished:
         raise UserError("no training stage has a checkpoint yet", workspace.home, "Wait for the first one")

@@ -15,10 +15,14 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from nextscale.infra.files import storage
+from nextscale.jobs.train.family_losses import read_family_curves
 from nextscale.jobs.train.progress import CURVES, read_progress, read_standing
 from nextscale.jobs.train.so_far import METRICS, measurements
 
 LOSS, HELD_OUT_LOSS = CURVES
+
+FAMILY_LOSS = "held_out_family/"
+"""The prefix of the metric with one family's held-out loss, as in `held_out_family/t2i`."""
 
 FINAL_VALUES = (
     "A training loss is the mean over the last tenth of the steps, and a held-out loss is that of the last "
@@ -92,7 +96,8 @@ def read_series(folder: str, names: Sequence[str], until: int | None = None) -> 
     of its progress file are known.
 
     Args:
-        names: columns of the training's metrics table, patterns such as `reward/*`, `image`, or `text`.
+        names: columns of the training's metrics table, patterns such as `reward/*`, `image`, `text`, or
+            a family's name after `FAMILY_LOSS`.
         until: the last step to include. Default: all steps.
     """
     table = measurements(folder, ["step", *(one for name in names for one in _DERIVED.get(name, [name]))])
@@ -107,6 +112,10 @@ def read_series(folder: str, names: Sequence[str], until: int | None = None) -> 
                 np.append(known[0], np.array([*newer], int)),
                 np.append(known[1], [*newer.values()]),
             )
+    if any(name.startswith(FAMILY_LOSS) for name in names):
+        for family, curve in read_family_curves(folder).items():
+            if FAMILY_LOSS + family in names:
+                points[FAMILY_LOSS + family] = np.array([*curve], np.int64), np.array([*curve.values()])
     found = {}
     for name, (steps_N, values_N) in points.items():
         if (is_kept_N := np.isfinite(values_N) & (steps_N <= (math.inf if until is None else until))).any():

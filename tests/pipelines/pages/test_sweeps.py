@@ -108,12 +108,13 @@ def test_clean_keeps_the_only_run_of_a_sweep_that_did_not_diverge(home, click, i
         assert [one.title for one in stored_models(resume(home))] == ["first", "last", *left]
 
 
-def test_a_single_launch_becomes_the_recipe_only_if_it_succeeds(home, click):
-    before = resume(home).recipe
-    assert click("/training/launch", {"stage": "finetune", "learning_rate": "1e8", "steps": "30"}) == [1]
+def test_a_launch_to_adopt_becomes_the_recipe_only_if_it_succeeds(home, click):
+    before, form = resume(home).recipe, {"stage": "finetune", "adopt": "on"}
+    assert click("/training/launch", form | {"learning_rate": "1e8", "steps": "30"}) == [1]
     assert (resume(home).recipe, list_states(home)) == (before, {"fresh"})
-    assert click("/training/launch", {"stage": "finetune", "steps": "4"}) == [0]
+    assert click("/training/launch", form | {"steps": "4", "name": "longer"}) == [0]
     assert resume(home).recipe.stages["finetune"].steps == 4
+    assert nextscale.Project(home=home).current_model() == "longer"
 
 
 @pytest.mark.chaos
@@ -162,9 +163,11 @@ def test_run_with_a_setting_still_changes_the_recipe_at_once(home):
     assert resume(home).recipe.stages["finetune"].steps == 30
 
 
-def test_without_a_model_of_the_recipe_the_winner_of_the_sweep_is_current(home, click, in_process):  # noqa: F811
+def test_the_winner_of_a_sweep_is_current_only_if_no_other_model_is_left(home, click, in_process):  # noqa: F811
     nextscale.Project(None, home, [S + "steps=5"]).build("packs/finetune")
     assert click("/training/launch", SWEEP) == [0, 0]
+    assert read_current_everywhere(home, in_process) == ["last"] * 4
+    assert in_process("clean", "first", "last", "--yes").returncode == 0
     assert read_current_everywhere(home, in_process) == ["rate-1e-5"] * 4
 
 

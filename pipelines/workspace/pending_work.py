@@ -1,0 +1,35 @@
+"""List the assets that an action will build. Every preview of an action asks this module."""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+
+from nextscale.assets.graph import job_assets
+from nextscale.assets.selection import select
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.pipelines.workspace.home import Workspace
+
+
+def list_assets_to_build(
+    workspace: Workspace,
+    selection: str | None = None,
+    changed: Collection[str] = (),
+    recipe: Recipe | None = None,
+) -> list[str]:
+    """Return the keys of the assets that `nextscale run --select SELECTION` would build, upstream first.
+
+    The sources count as they were last listed. A finished output is reused even if it is not checked yet.
+
+    Args:
+        selection: the selected assets, to which their inputs are added. Default: all assets.
+        changed: assets that the action makes stale before it runs, in a way that the recipe does not show.
+        recipe: the recipe whose assets are selected, if the action adds assets. Default: the workspace's.
+    """
+    project = workspace.project()
+    left = {
+        one.asset
+        for one in workspace.statuses()
+        if not (one.is_usable or (one.folder and project.find_manifest(one.folder)))
+    }
+    needed = select(job_assets(recipe or workspace.recipe), selection, upstream=True)
+    return [one.key for one in needed if one.key in left or one.key in changed]
