@@ -27,10 +27,10 @@ def load(
     Args:
         model: a shipped model, such as `builtin`; a folder that `nextscale export` wrote, or its name on
             Hugging Face; a home; or a model in a home, as `nextscale models` names it, optionally with
-            `@step`. Default: the last model that the home has trained. If the default home has none, the
+            `@step`. Default: the home's current model. If the default home has none, the
             default shipped model.
         home: a folder or `s3://bucket/prefix`. Default: `$NEXTSCALE_HOME`, else `./.nextscale`.
-        stage: the training stage whose model to load from the home. Default: the last trained stage.
+        stage: the training stage whose model to load from the home. Default: that of the current model.
         step: the checkpoint to load, which also works while the stage trains. Give a step; several steps to
             average, as in `"400+500"`; or `"best"` for the lowest held-out loss.
         device: the torch device, such as `cpu`, `cuda:1` or `mps`. Default: a CUDA GPU if there is one.

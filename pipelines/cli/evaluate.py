@@ -16,7 +16,7 @@ def evaluate(
         str | None,
         typer.Option(
             help="Model to evaluate, by its name in `nextscale models`. Add `@STEP` for a checkpoint. "
-            "Default: the last trained model."
+            "Default: the current model."
         ),
     ] = None,
     stage: StageOption = None,

@@ -26,7 +26,7 @@ def export(
     home: HomeOption = None,
     stage: Annotated[
         str | None,
-        typer.Option(help="Training stage whose model to export. Default: the last trained stage."),
+        typer.Option(help="Training stage whose model to export. Default: that of the current model."),
     ] = None,
     model: Annotated[
         str | None,

@@ -76,7 +76,7 @@ ModelOption = Annotated[
 
 StageOption = Annotated[
     str | None,
-    typer.Option("--stage", help="Training stage whose model to use. Default: the last trained stage."),
+    typer.Option("--stage", help="Training stage whose model to use. Default: that of the current model."),
 ]
 
 

@@ -132,7 +132,7 @@ def choose_current(site: Here, model: Annotated[str, Form()]) -> Response:
 
 @routes.get("/adopt")
 def preview_adoption(site: Here, model: str) -> Response:
-    """Render the settings that adopting a model would change, and the assets that the next run would build."""
+    """Render the settings that adopting a model would change, and the assets that a run would build."""
     found = find_home_model(open_for_request(site.home.look()), model.partition("@")[0], finished=False)
     after = Workspace(site.home.uri, find_adopted_recipe(found))
     changes = differences(found.workspace.recipe, after.recipe)

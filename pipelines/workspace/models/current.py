@@ -1,7 +1,7 @@
 """Decide which of a home's models is *current*, and store the user's choice of that model.
 
 Commands, the Python API and the web UI use the current model if no model is named. By default, it is the last
-trained stage of the home's recipe. A *choice* overrides this default until the recipe has trained a new model.
+trained stage of the home's recipe. A *choice* overrides this default until the recipe trains a new model.
 """
 
 from __future__ import annotations
