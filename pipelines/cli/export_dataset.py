@@ -38,15 +38,15 @@ def export_dataset(
         typer.Option(help="Export cropped images as the model trains on them, or whole from the source."),
     ] = "crops",
 ) -> None:
-    """Export the curated images, edits or dialogues as a dataset, with licences, credits and a data card.
+    """Export a family's curated documents as a dataset, with licences, credits and a data card.
 
-    The dataset has the images that `t2i/captioned` kept, except those that were forgotten or deleted from the
-    source. Each image has the columns `text`, `source`, `topic`, `width`, `height`, `license`, `author` and
-    `origin`. Hugging Face's `datasets` can load every format. If the recipe sets `curation.redact`, the
-    images' EXIF data is removed.
+    By default, these are the captioned images after your corrections, unless they were forgotten or deleted
+    from the source. Each image has the columns `text`, `source`, `topic`, `width`, `height`, `license`,
+    `author` and `origin`. Hugging Face's `datasets` can load every format. If the recipe sets
+    `curation.redact`, the images' EXIF data is removed.
 
-    Edits and dialogues need `--format parquet`. An edit has the columns `input_images`, `instruction` and
-    `output_image`, and a dialogue has `messages` and `images`.
+    All other families need `--format parquet`. For example, an edit has the columns `input_images`,
+    `instruction` and `output_image`, and a dialogue has `messages` and `images`.
 
     Examples:
 

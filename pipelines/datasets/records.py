@@ -11,7 +11,7 @@ from functools import cached_property, partial
 from typing import Any
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.families import BASE_FAMILY, SOURCE_SPECS, SPECS
+from nextscale.infra.families import BASE_FAMILY, BUILT_FROM, SOURCE_SPECS, SPECS
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.document import Document, ImageSegment, TextSegment, format_id
@@ -180,8 +180,8 @@ class Records:
                 if is_validation != (split == VALIDATION):
                     continue
                 key, parents = format_id(document.sample_id), document.metadata.get("parents") or []
-                images = parents if SPECS[self.family].generated_by else []
-                raw = [self._raw_images.get(one, _RawRecord(BASE_FAMILY, "")) for one in images] or [
+                made_from = parents if self._parent_families else []
+                raw = [self._raw_parents.get(one, _RawRecord(BASE_FAMILY, "")) for one in made_from] or [
                     own.get(key) or _RawRecord(self.family, document.metadata.get("source", ""))
                 ]
                 if not is_chosen:
@@ -226,11 +226,21 @@ class Records:
         }
 
     @cached_property
-    def _raw_images(self) -> dict[str, _RawRecord]:
-        """The raw records of all curated images, from which synthetic edits and dialogues are made."""
-        return {
-            key: raw for one in self._images for key, raw in self._read_raw_records(BASE_FAMILY, one).items()
-        }
+    def _parent_families(self) -> list[str]:
+        """The families of the records that the exported documents can be made from, and are credited to."""
+        spec = SPECS[BUILT_FROM.get(self.family, self.family)]
+        has_own = spec.pair_stage or self.family in BUILT_FROM
+        return [*([BASE_FAMILY] if spec.generated_by else []), *([spec.name] if has_own else [])]
+
+    @cached_property
+    def _raw_parents(self) -> dict[str, _RawRecord]:
+        """The raw records of those families by sample id: curated images, or else the measured records."""
+        found: dict[str, _RawRecord] = {}
+        for family in self._parent_families:
+            measured = self.folders.get(SOURCE_SPECS[family].measuring_stage, ())
+            for folder in self._images if family == BASE_FAMILY else measured:
+                found |= self._read_raw_records(family, folder)
+        return found
 
     def _is_removed(self, raw: _RawRecord) -> bool:
         removed = self.removed.get(raw.family, ())
@@ -251,11 +261,15 @@ class Records:
 
     def _credit(self, raw: Sequence[_RawRecord]) -> Row:
         """Build the credit columns of a document from its raw records, and count its licence."""
-        family, names = raw[-1].family, [one.source for one in raw]
+        family = raw[-1].family
         metadata = [{"url": one.url} | json.loads(one.metadata or "{}") for one in raw]
-        licence = join_licences(name for _, name in self._licensors[family](metadata, names))
-        source = getattr(self.recipe.sources, family)
-        part = names[-1].partition("/")[0] if source and source.kind == "mix" else ""
+        licence = join_licences(
+            name
+            for one, own in zip(raw, metadata, strict=True)
+            for _, name in self._licensors[one.family]([own], [one.source])
+        )
+        source = getattr(self.recipe.sources, family, None)
+        part = raw[-1].source.partition("/")[0] if source and source.kind == "mix" else ""
         self.licences[f"{family}/{part}".rstrip("/"), licence] += 1
         author, origin = (
             ", ".join(dict.fromkeys(filter(None, (_text(one, keys) for one in metadata))))
@@ -265,12 +279,13 @@ class Records:
 
     @cached_property
     def _licensors(self) -> dict[str, Unlicensed]:
-        return {family: _build_licensor(self.recipe, family) for family in (BASE_FAMILY, self.family)}
+        families = (BASE_FAMILY, self.family, *self._parent_families)
+        return {family: _build_licensor(self.recipe, family) for family in families}
 
 
 def _build_licensor(recipe: Recipe, family: str) -> Unlicensed:
     """Build the scorer that names the licences of a family's records, with the recipe's options if any."""
-    scores = getattr(getattr(recipe.curation, family), "scores", {}).values()
+    scores = getattr(getattr(recipe.curation, family, None), "scores", {}).values()
     options = next((one._builtin for one in scores if one._label == COLUMN), None)
     return Unlicensed(**options.model_dump()) if options else Unlicensed(None, UNKNOWN, {}, None)
 

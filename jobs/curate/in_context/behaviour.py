@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
+import pyarrow as pa
+
 from nextscale.jobs.curate.behaviour import Behaviour, Documents
 from nextscale.jobs.ingest.sources.settings import Source
 
@@ -14,6 +16,8 @@ if TYPE_CHECKING:
 
 class InContextBehaviour(Behaviour):
     """The behaviour of in-context edits."""
+
+    export_columns = dict(Behaviour.export_columns) | dict.fromkeys(("task", "instruction"), pa.string())
 
     def build_documents(self, batch: ShardRows, source: Source, forgotten: str | None) -> Documents:
         """Yield nothing, because the family has no source to read records from."""

@@ -5,7 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Any
 
-from nextscale.jobs.curate.behaviour import Behaviour, Documents, Row
+import pyarrow as pa
+
+from nextscale.infra.outputs.document import Document, TextSegment
+from nextscale.jobs.curate.behaviour import EXPORTED_IMAGE, Behaviour, Documents, Row
 from nextscale.jobs.ingest.sources.settings import Source
 
 if TYPE_CHECKING:
@@ -15,6 +18,12 @@ if TYPE_CHECKING:
 
 class SubjectBehaviour(Behaviour):
     """The behaviour of subject pairs. A pair can span two shards, so a batch is a `PairBatch`."""
+
+    export_columns = {
+        "reference_image": EXPORTED_IMAGE,
+        "instruction": pa.string(),
+        "target_image": EXPORTED_IMAGE,
+    } | dict.fromkeys(("subject", "group", "source"), pa.string())
 
     def build_documents(self, batch: Any, source: Source, forgotten: str | None) -> Documents:
         """Yield the document of each pair whose images are both unchanged."""
@@ -31,6 +40,11 @@ class SubjectBehaviour(Behaviour):
     def list_rows(self, batch: Any) -> Sequence[Row]:
         """Return the catalogue rows of a batch's pairs."""
         return list(batch.pairs)
+
+    def build_export_row(self, document: Document, images: Sequence[Row]) -> Row:
+        """Return the reference image, the instruction and the target image."""
+        (instruction,) = (one.text for one in document.segments if isinstance(one, TextSegment))
+        return {"reference_image": images[0], "instruction": instruction, "target_image": images[-1]}
 
 
 BEHAVIOUR = SubjectBehaviour()

@@ -2,9 +2,13 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from typing import TYPE_CHECKING
 
-from nextscale.jobs.curate.behaviour import ANY_SIZE, Behaviour, Documents
+import pyarrow as pa
+
+from nextscale.infra.outputs.document import Document, TextSegment
+from nextscale.jobs.curate.behaviour import ANY_SIZE, Behaviour, Documents, Row
 from nextscale.jobs.ingest.sources.settings import Source
 
 if TYPE_CHECKING:
@@ -14,11 +18,20 @@ if TYPE_CHECKING:
 class TextBehaviour(Behaviour):
     """The behaviour of plain texts and text dialogues."""
 
+    export_columns = {"text": pa.string(), "turns": pa.list_(pa.string())} | dict.fromkeys(
+        ("subset", "source"), pa.string()
+    )
+
     def build_documents(self, batch: ShardRows, source: Source, forgotten: str | None) -> Documents:
         """Yield the document of each unchanged text."""
         from nextscale.jobs.curate.text.mix import text_documents
 
         return ((document, {}) for document, _ in text_documents(batch, source, ANY_SIZE))
+
+    def build_export_row(self, document: Document, images: Sequence[Row]) -> Row:
+        """Return the whole text and, for a dialogue, also its turns."""
+        texts = [one.text for one in document.segments if isinstance(one, TextSegment)]
+        return {"text": "\n".join(texts), "turns": texts if len(texts) > 1 else []}
 
 
 BEHAVIOUR = TextBehaviour()
