@@ -29,6 +29,9 @@ if TYPE_CHECKING:
 SHORT_SIDE, FRAME_RATE = 480, 30
 """The largest shorter side of a played clip in pixels, and its highest number of frames per second."""
 
+_BT709, _SRGB, _LIMITED_RANGE = 1, 13, 1
+"""FFmpeg's numbers for the colour matrix and primaries, the transfer function and the range of a clip."""
+
 _MILLISECOND = Fraction(1, 1000)
 _encoding = threading.Lock()
 
@@ -78,10 +81,16 @@ def _encode(frames: Iterable[Frame], start: float) -> bytes:
     with av.open(file, "w", format="mp4") as container:
         stream = container.add_stream("libx264", FRAME_RATE, {"preset": "ultrafast"})
         stream.pix_fmt, stream.codec_context.time_base = "yuv420p", _MILLISECOND
+        # Without these tags, a browser guesses the colour matrix from the height, and shifts the colours.
+        context = stream.codec_context
+        context.colorspace = context.color_primaries = _BT709
+        context.color_trc, context.color_range = _SRGB, _LIMITED_RANGE
         for number, frame in enumerate(frames):
             if number == 0:  # This pixel format needs even sides.
                 stream.height, stream.width = (side + side % 2 for side in frame.pixels_hw3.shape[:2])
-            encoded = av.VideoFrame.from_ndarray(frame.pixels_hw3)
+            encoded = av.VideoFrame.from_ndarray(frame.pixels_hw3).reformat(
+                stream.width, stream.height, "yuv420p", dst_colorspace=_BT709, dst_color_range=_LIMITED_RANGE
+            )
             encoded.pts, encoded.time_base = round(1000 * (frame.time - start)), _MILLISECOND
             container.mux(stream.encode(encoded))
         container.mux(stream.encode())
