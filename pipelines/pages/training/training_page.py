@@ -17,6 +17,7 @@ from nextscale.infra.outputs.manifest import Output, digest, read_table
 from nextscale.jobs.evaluate.metrics_table import tabulate
 from nextscale.jobs.reinforce.settings import COMPARISON
 from nextscale.jobs.train.progress import running_trainings
+from nextscale.jobs.train.so_far import METRICS
 from nextscale.pipelines.pages.common.home_models import open_for_request
 from nextscale.pipelines.pages.common.snapshot import Snapshot
 from nextscale.pipelines.pages.data.pictures import address
@@ -133,7 +134,7 @@ def _read_activity(site: Site, latest: Sequence[str] = ()) -> dict[str, Any]:
     shown = [
         (one, describe_training(one.folder, only_loss=True))
         for one in snapshots
-        if running or one.losses.training is not None
+        if one.standing or storage.exists(storage.join(one.folder, METRICS))  # It may have been removed.
     ]
     told = None if site.read_only else site.commands.told()
     jobs = [] if running else find_running_jobs(site.home.uri)
