@@ -28,6 +28,7 @@ from nextscale.pipelines.pages.data import (
     composition,
     corrections,
     data_cards,
+    dataset_download,
     dataset_export,
     gallery,
     pictures,
@@ -126,6 +127,7 @@ def create_app(site: Site) -> ASGIApp:
         app.include_router(launch.routes)
         app.include_router(add_data.routes)
         app.include_router(dataset_export.routes)
+        app.include_router(dataset_download.routes)
         app.include_router(
             recipe_page.routes
         )  # A recipe names paths and servers, which visitors need not see.

@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
+import pyarrow.parquet as pq
 import pytest
 from PIL import Image
 from tests.forked_workers import kill_group, warm_python
@@ -145,6 +146,21 @@ def families(ray_session, tmp_path_factory):
     project = nextscale.Project(ALL_FAMILIES, root / "home", settings)
     project.run([*DATASETS.values(), "understanding/written", "in_context/composed"])
     return nextscale.Project(home=root / "home")
+
+
+def test_every_family_can_be_exported(families, tmp_path):
+    rows = {}
+    for family, dataset in families.datasets().items():
+        assert families.export_dataset(tmp_path / family, family, format="parquet") == dataset["kept"], family
+        rows[family] = pq.read_table(tmp_path / family / "data").to_pylist()
+        assert len(rows[family]) == dataset["kept"] > 0, family
+    assert rows.keys() == {*DATASETS, "in_context"}
+    assert rows["subject"][0]["reference_image"]["bytes"] != rows["subject"][0]["target_image"]["bytes"]
+    assert rows["thinking"][0]["reasoning"] == "They are round or not, so..."
+    assert {row["text"] for row in rows["text"]} == {
+        one for (one,) in read_texts(families, "text/mixed").values()
+    }
+    assert sum(map(bool, rows["in_context"][0]["images"])) == 4
 
 
 def test_every_family_can_be_rejected_restored_and_rewritten(families):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 import time
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cached_property
 
 import dagster as dg
@@ -62,6 +62,8 @@ class Made:
     manifest: Manifest = field(compare=False)
     model: str = field(default="", compare=False)
     """The name of the model as whose data the output is shown, or "" for the current data."""
+    details: tuple[Made, ...] = ()
+    """The earlier outputs with the scores and the rejected records that this output's catalogue lacks."""
 
     @property
     def has_further_texts(self) -> bool:
@@ -163,6 +165,17 @@ class Snapshot:
     version: str
     output_cache: OutputCache = field(default_factory=OutputCache)
     """The cache of earlier recipes' outputs, which all snapshots of a home share."""
+
+    def __post_init__(self) -> None:
+        """Give `details` to each output whose catalogue only names its records, unless they are too many."""
+        for stage in self.stages.values():
+            named = self.stages.get(stage.asset.corrects or stage.key)
+            if named and stage.family and named.key == SPECS[stage.family].names_only_stage:
+                inputs = [self.stages[key] for key in named.asset.inputs if key in self.stages]
+                details = tuple(made for one in inputs for made in one.outputs.values())
+                if sum(made.rows.get(CATALOGUE, 0) for made in details) <= MOST_RECORDS:
+                    for drop, made in stage.outputs.items():
+                        stage.outputs[drop] = replace(made, details=details)
 
     def stage(self, key: str) -> Stage:
         """Return the stage with an asset key, or raise HTTP 404 if the recipe has no such asset."""

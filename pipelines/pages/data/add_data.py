@@ -19,6 +19,7 @@ from nextscale.assets.graph import job_assets
 from nextscale.assets.home.history.recipes import recipe_id
 from nextscale.assets.selection import select
 from nextscale.infra.errors import UserError
+from nextscale.infra.families import SPECS
 from nextscale.pipelines.pages.common.snapshot import Snapshot
 from nextscale.pipelines.pages.site import Here, Site, link
 from nextscale.pipelines.pages.training.launch_request import LaunchRequest
@@ -67,7 +68,7 @@ def start(site: Here, path: Annotated[str, Query(max_length=4096)] = "", inspect
             token = _store_inspection(site, found.datasets, found.left_out)
             return RedirectResponse(link("/start", path=path, inspection=token))
         values |= {"token": inspection, "found": found}
-    return site.page("start", path=path, **values)
+    return site.page("start", path=path, families=SPECS, **values)
 
 
 @routes.post("/inspect")
@@ -78,7 +79,11 @@ def inspect(site: Here, path: Annotated[str, Form(max_length=4096)]) -> Response
 
     token = _store_inspection(site, *inspect_path(path))
     response = site.page(
-        "inspection", token=token, found=_find(site, token), is_empty=is_empty(site.home.look())
+        "inspection",
+        token=token,
+        families=SPECS,
+        found=_find(site, token),
+        is_empty=is_empty(site.home.look()),
     )
     response.headers["HX-Push-Url"] = link("/start", path=path, inspection=token)
     return response

@@ -9,7 +9,7 @@ import json
 import math
 import os
 import threading
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
@@ -29,6 +29,7 @@ from nextscale.infra.outputs.document import format_id
 from nextscale.infra.outputs.manifest import MANIFEST, Output, digest, table_bytes
 from nextscale.jobs.curate.catalogue import EARLIER
 from nextscale.pipelines.pages.common.snapshot import Made
+from nextscale.pipelines.pages.data.joined_catalogue import join_catalogues
 from nextscale.pipelines.workspace.data.document_texts import read_document_texts
 
 FACETS = ("status", "reason", "topic", "subtopic", "task", "subset", "class", "correction")
@@ -124,7 +125,7 @@ class Catalogues:
     """A thread-safe reader that searches and pages through catalogue files with DuckDB."""
 
     def __init__(self, folder: Path) -> None:
-        self._folder, self._lock = folder, threading.Lock()
+        self._folder, self._lock, self._joining = folder, threading.Lock(), threading.Lock()
         limits = {
             "memory_limit": "400MB",
             "threads": _THREADS,
@@ -151,7 +152,7 @@ class Catalogues:
         try:
             return self._search(outputs, search, facets, start, number)
         except (duckdb.Error, pa.ArrowException, OSError) as error:
-            for made, path in self._files(outputs):
+            for made, path in self._files([one for own in outputs for one in (own, *own.details)]):
                 if Output(made.folder).changed(one for one in made.manifest.files if one.path == path):
                     fix = f"Restore it, or remove the output's {MANIFEST} and run again"
                     raise UserError("A catalogue is damaged", storage.join(made.folder, path), fix) from error
@@ -204,23 +205,9 @@ class Catalogues:
         self, outputs: tuple[Made, ...], search: Search, facets: Mapping[str, str], start: int, number: int
     ) -> list[Record]:
         """Return one page of the matching records in the order of a score, or else of `search.among`."""
-        files, (where, values) = self._files(outputs), _where(self._any_columns(outputs), search, facets)
-        tables, arguments = "read_parquet(?, union_by_name = true)", list[Any]()
-        if search.order:
-            direction = "DESC" if search.order[0] == "-" else "ASC"
-            order = f"{_select_score(search.order.removeprefix('-'))} {direction}"
-        else:
-            tables += f" JOIN unnest({_NAMES}) WITH ORDINALITY AS ranked(_name, _rank) ON source = _name"
-            order, arguments = "_rank", [json.dumps(list(dict.fromkeys(search.among or ())))]
-        query = (
-            f"SELECT file_index, file_row_number FROM {tables} WHERE {where} "
-            f"ORDER BY {order} NULLS LAST, file_index, file_row_number LIMIT ? OFFSET ?"
-        )
-        values = [*arguments, *values]
-        page = [
-            tuple(row.values())
-            for row in self._ask(query, [[self.local(*one) for one in files], *values, number, start])
-        ]
+        files, (rows, order, values) = self._files(outputs), self._select_rows(outputs, search, facets)
+        query = f"SELECT file_index, file_row_number FROM {rows} ORDER BY {order} LIMIT ? OFFSET ?"
+        page = [tuple(row.values()) for row in self._ask(query, [*values, number, start])]
 
         def read_file(index: int) -> list[Record]:
             rows = [row for other, row in page if other == index]
@@ -230,6 +217,32 @@ class Catalogues:
         found = self._threads.map(read_file, sorted({index for index, _ in page}))
         records = dict(zip(sorted(page), chain.from_iterable(found), strict=True))
         return [records[place] for place in page]
+
+    def find_position(
+        self, outputs: tuple[Made, ...], search: Search, facets: Mapping[str, str], source: str
+    ) -> int | None:
+        """Return the number of matches before the record with a name, or None if that record is no match."""
+        rows, order, values = self._select_rows(outputs, *self._prepare(outputs, search, facets))
+        numbered = f"SELECT source, row_number() OVER (ORDER BY {order}) - 1 AS position FROM {rows}"
+        query = f"SELECT min(position) AS position FROM ({numbered}) WHERE source = ?"
+        position: int | None = self._ask(query, [*values, source])[0]["position"]
+        return position
+
+    def _select_rows(
+        self, outputs: tuple[Made, ...], search: Search, facets: Mapping[str, str]
+    ) -> tuple[str, str, list[Any]]:
+        """Return the SQL for the matching rows, the SQL for their order, and the parameters of the rows."""
+        where, values = _where(self._any_columns(outputs), search, facets)
+        tables, order = "read_parquet(?, union_by_name = true)", "file_index, file_row_number"
+        arguments: list[Any] = [[self.local(*one) for one in self._files(outputs)]]
+        if search.order:
+            direction = "DESC" if search.order[0] == "-" else "ASC"
+            order = f"{_select_score(search.order.removeprefix('-'))} {direction} NULLS LAST, {order}"
+        elif search.among is not None:
+            tables += f" JOIN unnest({_NAMES}) WITH ORDINALITY AS ranked(_name, _rank) ON source = _name"
+            order = f"_rank, {order}"
+            arguments.append(json.dumps(list(dict.fromkeys(search.among))))
+        return f"{tables} WHERE {where}", order, [*arguments, *values]
 
     def list_scores(self, outputs: Sequence[Made]) -> list[str]:
         """Return the sorted names of a stage's scores: the numeric columns of its catalogues."""
@@ -270,7 +283,10 @@ class Catalogues:
         """Return a local path that DuckDB can read for an output's file: a symlink, or a downloaded copy.
 
         DuckDB would treat `*` and `[` in the original path as a glob, and would download an extension for S3.
+        The catalogue of an output with `details` is joined with theirs on first use.
         """
+        if made.details and path == CATALOGUE:
+            return self._join_details(made)
         uri = storage.join(made.folder, path)
         local = self._folder / f"{digest([uri, made.content])[:24]}.parquet"
         if local.exists():  # Check before taking the lock, to avoid waiting for another file's download.
@@ -283,13 +299,25 @@ class Catalogues:
                 local.symlink_to(storage.file_info(uri).uri)
         return str(local)
 
+    def _join_details(self, made: Made) -> str:
+        """Return the local path of a catalogue with the scores and the rejected records of its `details`."""
+        local = self._folder / f"{digest([one.content for one in (made, *made.details)])[:24]}.joined.parquet"
+        if not local.exists():
+            own, earlier = self.local(replace(made, details=())), defaultdict[str, list[str]](list)
+            for one, path in self._files(made.details):
+                earlier[one.asset.key].append(self.local(one, path))
+            with self._joining, self._database.cursor() as cursor:
+                if not local.exists():
+                    join_catalogues(cursor, (made.asset.key, own), earlier, local)
+        return str(local)
+
     def _columns(self, made: Made, path: str = CATALOGUE) -> list[str]:
         return list(pq.read_schema(self.local(made, path)).names)
 
     def _list_scores(self, made: Made) -> list[str]:
         try:
             fields = pq.read_schema(self.local(made))
-        except pa.ArrowException:
+        except (duckdb.Error, pa.ArrowException):
             return []  # The search reports that the catalogue is damaged.
         numeric = (
             one.name for one in fields if pa.types.is_floating(one.type) or pa.types.is_integer(one.type)

@@ -67,8 +67,8 @@ _PARTS = {
 
 def _choose_stage(home: Snapshot, key: str) -> Stage:
     """Return the stage that a chart counts: the family's correcting stage if it is built, or else `key`."""
-    corrected = home.stages.get(f"{key.partition('/')[0]}/corrected")
-    return corrected if corrected and corrected.outputs else home.stages[key]
+    opening = home.opening_stages.get(key.partition("/")[0])
+    return opening if opening and opening.asset.corrects else home.stages[key]
 
 
 @lru_cache(maxsize=4096)

@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-from datetime import datetime
 from typing import Annotated, Literal
 
 import pyarrow as pa
 from fastapi import APIRouter, Form, Request, Response
 
-from nextscale.infra.config.settings import dagster_home
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import SPECS, ExportedFamily
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import format_id
 from nextscale.pipelines.datasets.choices import CROP_COLUMNS, Format, Images, list_exported_assets
 from nextscale.pipelines.pages.data.corrections import Selection, report_or_redirect
+from nextscale.pipelines.pages.data.dataset_download import MAX_MEGABYTES, find_latest_export, reserve_export
 from nextscale.pipelines.pages.data.gallery_view import GalleryView
 from nextscale.pipelines.pages.data.shown_corrections import read_log_or_empty
 from nextscale.pipelines.pages.site import Here, Site, link
@@ -26,12 +25,15 @@ routes = APIRouter(prefix="/dataset")
 def status(request: Request, site: Here, family: ExportedFamily) -> Response:
     """Render the export form, with the status of the family's last export.
 
-    The query has the gallery's filters, and the key of its `stage`.
+    The query has the gallery's filters, and the key of its `stage`. The outcome of the last export command is
+    shown only if the query has `watches`, because the dialog has seen that command start or run.
     """
     view, keys = _open_view(request, site, family)
     ready = [key for key in keys if view.home.stage(key).is_usable]
     outputs = [made for key in ready for made in view.home.stage(key).outputs.values()]
     is_filtered = ready and view.filters.chosen
+    command = site.commands.read_exports().get(f"dataset of {family}")
+    is_shown = command and (command.code is None or "watches" in request.query_params)
     return site.page(
         "dataset_export",
         family=family,
@@ -39,7 +41,12 @@ def status(request: Request, site: Here, family: ExportedFamily) -> Response:
         formats=SPECS[family].export_formats,
         obstacle="" if ready else _explain_wait(site),
         is_building=_is_building(site),
-        export=site.commands.read_exports().get(f"dataset of {family}"),
+        export=command if is_shown else None,
+        latest=find_latest_export(site, family),
+        max_megabytes=MAX_MEGABYTES,
+        unfinished=[key for key in keys if key not in ready],
+        earlier_stage=None if view.stage.key in keys else view.stage.key,
+        has_forgotten=bool(view.home.forgotten),
         has_pending=bool(view.log.log.unapplied),
         has_crops=any(CROP_COLUMNS.intersection(site.catalogues.columns(made)) for made in outputs),
         total=len(view.find_kept_ids(ready, None)),
@@ -63,12 +70,11 @@ def export(
         raise UserError(_explain_wait(site))
     if (last := site.commands.read_exports().get(title)) and last.code is None:
         raise UserError("another export of this family is running", fix="Wait until it has finished")
-    home, name = site.home.uri, f"{family}-{datetime.now().astimezone():%Y%m%d-%H%M%S}"
-    out = storage.join(dagster_home(home) if storage.is_remote(home) else home, "exports", name)
+    ids = None if scope == "all" else _list_ids(view, ready, selection if scope == "selection" else None)
+    out = str(reserve_export(site, family))
     options = {"family": family, "format": form, "images": images, "out": out}
-    if scope != "all":
+    if ids is not None:
         options["records"] = f"{out}.records.txt"
-        ids = _list_ids(view, ready, selection if scope == "selection" else None)
         storage.publish_bytes(options["records"], "\n".join(ids).encode())
     site.commands.start_beside(title, ["export-dataset", *(f"--{k}={v}" for k, v in options.items())])
     return report_or_redirect(request, "The export has started.", link("/data", family=family))
@@ -78,7 +84,8 @@ def _open_view(request: Request, site: Site, family: str) -> tuple[GalleryView, 
     """Return the view that a request's query describes, and the keys of the assets that an export reads."""
     home, query = site.home.look(), request.query_params
     keys = list_exported_assets(home.project.recipe, family, site.home.uri)
-    stage = home.stage(query.get("stage", keys[0]))
+    stage = home.opening_stages.get(family) if "stage" not in query else None
+    stage = stage or home.stage(query.get("stage", keys[0]))
     return GalleryView(site.catalogues, home, stage, read_log_or_empty(site), query), keys
 
 

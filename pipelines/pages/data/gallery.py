@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import os
+from collections.abc import Mapping
 from dataclasses import replace
 from typing import Annotated
 
@@ -10,7 +11,7 @@ from fastapi import APIRouter, Form, HTTPException, Path, Query, Request, Respon
 from fastapi.responses import RedirectResponse
 
 from nextscale.assets.lineage.trace import RecordTrace, restrict_to_pair
-from nextscale.infra.families import BASE_FAMILY, EXPORTED, SOURCE_SPECS, families_with_records
+from nextscale.infra.families import BASE_FAMILY, SOURCE_SPECS, SPECS, families_with_records
 from nextscale.infra.outputs.document import parse_id
 from nextscale.pipelines.pages.common.home_models import open_for_request
 from nextscale.pipelines.pages.common.lineage_graph import build_record_graph
@@ -24,7 +25,7 @@ from nextscale.pipelines.pages.data.content_search import (
     prepare_search,
 )
 from nextscale.pipelines.pages.data.corrections import describe_skipped
-from nextscale.pipelines.pages.data.data_filters import read_filters
+from nextscale.pipelines.pages.data.data_filters import Filters, read_filters
 from nextscale.pipelines.pages.data.pictures import add_originals, cards
 from nextscale.pipelines.pages.data.shown_corrections import read_log_or_empty
 from nextscale.pipelines.pages.data.viewer import describe_record
@@ -82,7 +83,8 @@ def wall(
     """Render one page of the gallery of a stage's records that match the search and the filters.
 
     `read_filters` describes the filters. `skipped` is the number of records that a correction has left alone.
-    With a `model`, the gallery shows the records as that model read them.
+    With a `model`, the gallery shows the records as that model read them. If the address opens a record in
+    the viewer, and that record is on another page, the response redirects to that page.
     """
     home = site.home.look()
     shown = view_as_model(home, model)
@@ -92,6 +94,10 @@ def wall(
     log, family = read_log_or_empty(site), str(stage.family)
     filters = read_filters(site.catalogues, home, stage, log, request.query_params)
     found = site.catalogues.search(filters.outputs, filters.search, filters.facets, (page - 1) * PAGE, PAGE)
+    name = request.query_params.get("open")
+    is_elsewhere = name and all(one.row["source"] != name for one in found.records)
+    if is_elsewhere and (address := _find_page(site, stage, filters, request.query_params)):
+        return RedirectResponse(address)
     tiles, hidden = (
         add_originals(shown, site.catalogues, stage, cards(shown, site.catalogues, found.records)),
         0,
@@ -125,7 +131,11 @@ def wall(
         else None,
         is_current=is_current,
         hidden=hidden,
-        is_exportable=not model and family in EXPORTED,
+        dataset=home.dataset_counts.get(family),
+        families=SPECS,
+        final=[one.key for one in home.document_stages() if one.family == family],
+        lacks_details=(stage.asset.corrects or stage.key) == SPECS[family].names_only_stage
+        and not filters.outputs[0].details,
         found=found,
         cards=tiles,
         log=log,
@@ -135,6 +145,17 @@ def wall(
         page=page,
         pages=-(-found.total // PAGE),
     )
+
+
+def _find_page(site: Site, stage: Stage, filters: Filters, query: Mapping[str, str]) -> str | None:
+    """Return the address of the page with the record that a query opens, or None if it matches no filter."""
+    path, drop = f"/data/{stage.key}", query.get("open_drop", "")
+    if not query.get("drop") and drop in stage.outputs and stage.outputs[drop] not in filters.outputs:
+        return link(path, **{**query, "drop": drop, "page": ""})
+    position = site.catalogues.find_position(filters.outputs, filters.search, filters.facets, query["open"])
+    if position is None or str(page := position // PAGE + 1) == query.get("page", "1"):
+        return None
+    return link(path, **{**query, "page": page})
 
 
 def _estimate_embedding(home: Snapshot, family: str) -> str:

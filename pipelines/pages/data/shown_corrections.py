@@ -5,7 +5,7 @@ from __future__ import annotations
 from contextlib import suppress
 from functools import cached_property
 
-from nextscale.assets.home.corrections import read_corrections
+from nextscale.assets.home.corrections import find_obstacle, read_corrections
 from nextscale.infra.errors import UserError
 from nextscale.jobs.curate.corrections.log import Action, Log
 from nextscale.pipelines.pages.site import Site
@@ -25,6 +25,18 @@ class ShownCorrections(MatchedCorrections):
     def unapplied(self) -> list[Action]:
         """The actions that wait to be applied."""
         return self.log.unapplied
+
+    @cached_property
+    def next_undo(self) -> Action | None:
+        """The pending action that Undo withdraws, or None if there is none that can be undone."""
+        action = next((one for one in reversed(self.log.actions) if one.state == "pending"), None)
+        return action if action and not find_obstacle(self.log, action, is_redo=False) else None
+
+    @cached_property
+    def next_redo(self) -> Action | None:
+        """The action that Redo brings back, or None if there is none or a later correction overrules it."""
+        action = self.log.withdrawn[-1] if self.log.withdrawn else None
+        return action if action and not find_obstacle(self.log, action, is_redo=True) else None
 
     @cached_property
     def warnings(self) -> list[str]:

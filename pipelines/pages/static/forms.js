@@ -2,6 +2,7 @@
 
 import { NO_SERVER, clearError, findField, readMessage, showError } from "./errors.js";
 
+/** Send a form, and return whether the browser then leaves the page. */
 async function send(form, button) {
   const body = new URLSearchParams(new FormData(form, button));
   // A form with `data-refresh` changes only the polled part of the page that this attribute selects.
@@ -14,7 +15,9 @@ async function send(form, button) {
   } else if (response.ok) {
     form.dispatchEvent(new Event("sent"));
     location.assign(response.url);
+    return true;
   } else {
+    form.inert = false;
     const anchor = findField(form, response.headers.get("X-Field")) ?? document.getElementById(button.id) ?? button;
     showError(anchor, readMessage(await response.text()));
     anchor.focus();
@@ -29,11 +32,18 @@ document.addEventListener("submit", async (event) => {
   const button = event.submitter ?? form.querySelector("button");
   form.ariaBusy = "true";
   clearError();
+  // Such a form sends the values that it was loaded with. An edit after the save would conflict with the save.
+  form.inert = Boolean(form.querySelector("[type=hidden][name^=was]"));
+  let isLeaving = false;
   try {
-    await send(form, button);
+    isLeaving = await send(form, button);
   } catch {
     showError(button, NO_SERVER);
   } finally {
     form.ariaBusy = null;
+    form.inert &&= Boolean(isLeaving);
   }
 });
+
+// After Back, a stored copy of the page would still have the values from before its save.
+addEventListener("pageshow", ({ persisted }) => persisted && document.querySelector("form[inert]") && location.reload());

@@ -15,7 +15,8 @@ from typing import Protocol
 from nextscale.assets.curate.corrections import select_final
 from nextscale.assets.graph import job_assets
 from nextscale.assets.job_asset import JobAsset
-from nextscale.infra.families import BASE_FAMILY
+from nextscale.infra.families import BASE_FAMILY, SPECS
+from nextscale.infra.family_spec import FamilySpec
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.tally import Tally
 from nextscale.jobs.common.recipe import Recipe
@@ -67,6 +68,11 @@ class Dataset:
     family: str
     stages: tuple[JobAsset, ...]
     """All of the family's curation stages, upstream first."""
+
+    @property
+    def spec(self) -> FamilySpec:
+        """The family's properties, such as its title and its description."""
+        return SPECS[self.family]
 
     @cached_property
     def assets(self) -> list[JobAsset]:

@@ -4,10 +4,13 @@ import io
 import json
 import re
 import shutil
+import threading
+import zipfile
 from pathlib import Path
 
 import av
 import numpy as np
+import pyarrow.parquet as pq
 import pytest
 from PIL import Image, ImageOps
 from selenium.webdriver import ActionChains, Keys
@@ -22,10 +25,14 @@ from nextscale.assets.home.corrections import read_corrections
 from nextscale.assets.home.forgotten import Forgotten, add_forgotten
 from nextscale.infra.errors import UserError
 from nextscale.infra.system.web import Guard
+from nextscale.jobs.common.media.videos import Frame
 from nextscale.pipelines.cli.main import app
+from nextscale.pipelines.pages.data.clips import _encode
+from nextscale.pipelines.pages.data.dataset_download import reserve_export
 from nextscale.pipelines.pages.data.record_texts import Replacement
 from nextscale.pipelines.pages.server import _serving
 from nextscale.pipelines.pages.training.launch_request import LaunchRequest
+from nextscale.pipelines.workspace.data.matched_corrections import MatchedCorrections
 
 GALLERY = "/data/t2i/captioned"
 MARKUP = "</textarea><img src=x id=injected>"
@@ -46,6 +53,14 @@ def write_sources(root):
         (path := root / "images" / name).parent.mkdir(parents=True, exist_ok=True)
         image.save(path)
         path.with_suffix(".txt").write_text("a cat among cattle" if name in CATS else "a dog and a cat")
+    for folder in ("control", "target"):
+        (root / "edits" / folder).mkdir(parents=True)
+    for number in range(7):  # The last four edits change too little.
+        image = make_texture(200 + number, (128, 96))
+        image.save(root / f"edits/control/{number}.png")
+        image.paste("blue", (20, 20, 60, 60) if number < 3 else (0, 0, 1, 1))
+        image.save(root / f"edits/target/{number}.png")
+        (root / f"edits/target/{number}.txt").write_text("add a blue square")
     (root / "videos").mkdir()
     with av.open(root / "videos/walk.avi", "w") as file:
         stream = file.add_stream("ffv1", 10, width=129, height=97)
@@ -63,9 +78,14 @@ def built(ray_session, tmp_path_factory):
     recipe = {
         "format": 3,
         "name": "gallery",
-        "sources": {"t2i": {"uri": str(root / "images")}, "video": {"uri": str(root / "videos")}},
+        "sources": {
+            "t2i": {"uri": str(root / "images")},
+            "edit": {"kind": "pairs", "uri": str(root / "edits")},
+            "video": {"uri": str(root / "videos")},
+        },
         "curation": {
             "t2i": {"filters": loose},
+            "edit": {"filters": {"min_side": 48}, "synthetic": None, "target": {"add": 1}, "max_bad": 1},
             "video": {
                 "filters": {"min_side": 48, "max_looks_rank": 1, "max_clarity_rank": 1},
                 "classes": {},
@@ -77,7 +97,7 @@ def built(ray_session, tmp_path_factory):
         "metrics": None,
     }
     (root / "recipe.yaml").write_text(json.dumps(recipe))
-    nextscale.Project(root / "recipe.yaml", root / "home").run("t2i/captioned,video/selected")
+    nextscale.Project(root / "recipe.yaml", root / "home").run("t2i/captioned,edit/mixed,video/selected")
     return root
 
 
@@ -220,6 +240,176 @@ def test_the_selection_replace_and_export_follow_the_view(user, project):
     click(user.browser, "Export the dataset")
     sees(user.browser, ["Exported to", "5 not selected", "1 cropped"])
     assert sorted(read_export(f"{project.home}/exports")) == DOGS
+
+
+def test_a_family_opens_on_its_final_dataset_and_exports_it(user, project, tmp_path):
+    user.open("/data?family=edit")
+    assert "3 kept, 4 rejected, 0 errored" in user.read("#dataset-counts")
+    user.click("[name=status][value=rejected]")
+    user.press("a")
+    user.click("#everything")
+    user.click("#keep")
+    project.run(project.apply_corrections())
+
+    user.open("/")
+    user.click("[aria-label='Browse edit']")
+    browsed = user.ask("location.pathname")
+    user.open("/data?family=edit")
+    assert user.ask("location.pathname") == browsed == "/data/edit/corrected"
+    assert "7 kept (4 by a correction), 0 rejected" in user.read("#dataset-counts")
+    assert (user.read("#total"), user.read("#earlier-stage")) == ("7 records", None)
+    user.open(f"{browsed}?sort=changed")
+    user.press(Keys.RIGHT, Keys.ENTER)
+    assert "corrected: keep" in user.read("#viewer h2")
+    assert "ssim" in user.read("#columns-scores")
+
+    user.open("/data/edit/audited")
+    assert (
+        user.read("#facet-status").split()[1:],
+        user.ask("document.querySelector('#earlier-stage a').pathname"),
+    ) == (
+        ["kept", "3", "rejected", "4"],
+        browsed,
+    )
+    user.browser.execute_cdp_cmd(
+        "Browser.setDownloadBehavior", {"behavior": "allow", "downloadPath": str(tmp_path)}
+    )
+    user.click("#show-export")
+    assert ("All 7" in user.read("#dataset"), user.read("#download")) == (True, None)
+    user.click("#export-dataset")
+    sees(user.browser, ["Exported to", "7 edits"])
+    user.click("#download")
+    (archive,) = wait_until(lambda: list(tmp_path.glob("edit-*.zip")), "the download")
+    with zipfile.ZipFile(archive) as file:
+        assert len(pq.read_table(io.BytesIO(file.read(f"{archive.stem}/data/train-00000.parquet")))) == 7
+    user.press(Keys.ESCAPE)
+    user.click("#show-export")
+    assert ("Exported to" in user.read("#export-form"), bool(user.read("#download"))) == (False, True)
+
+
+def test_the_viewer_keeps_its_place_and_messages_do_not_linger(user, project):
+    user.open(f"{GALLERY}?open={DOGS[3]}&open_drop=t2i-0000")  # The overview has such links.
+    assert (user.record, user.read("#position")) == (DOGS[3], "9 of 12")
+    user.press(Keys.LEFT, "r")
+    assert (user.record, user.read("#toast")) == (DOGS[3], f"Saved: reject {DOGS[2]}.")
+    user.press("u")
+    assert "Redo" in user.read("#viewer .history")
+    user.press(Keys.LEFT)
+    assert (user.record, user.read("#toast")) == (DOGS[1], None)
+    user.press(Keys.RIGHT, "k")  # This overrules the rejection, which can then not be redone.
+    assert "Redo" not in user.read("#viewer .history")
+
+    assert not user.ask("shortcuts.open")
+    user.press("?")
+    assert "Undo and redo" in user.read("#shortcuts[open]")
+    user.press(Keys.ESCAPE)
+    assert (user.ask("shortcuts.open"), user.record) == (False, DOGS[3])
+    assert all(word in user.read(".data-terms") for word in ("t2i (text-to-image)", "drop"))
+
+    user.open("/thresholds/t2i/filtered?saved=1")
+    assert (bool(user.read("[data-until-input]")), user.ask("location.search")) == (True, "")
+    user.browser.find_element("id", "min_side").send_keys("0")
+    assert user.read("[data-until-input]") is None
+
+
+def test_typing_during_a_save_is_neither_lost_nor_a_conflict(user, project, monkeypatch):
+    may_answer, add = threading.Event(), MatchedCorrections.add
+    monkeypatch.setattr(MatchedCorrections, "add", lambda *given: may_answer.wait(60) and add(*given))
+    user.open(f"{GALLERY}?open={CATS[0]}")
+    user.press("e", " one")
+    user.browser.find_element("id", "save-text").click()
+    user.browser.find_element("css selector", "textarea").send_keys(" two")
+    may_answer.set()
+    user.settle()
+    assert user.read("textarea") == "a cat among cattle one"  # This is the saved text.
+    user.press(" three", Keys.ENTER)
+    assert (user.read("textarea"), len(list_actions(project))) == ("a cat among cattle one two three", 2)
+
+    may_answer.clear()
+    monkeypatch.setattr(
+        "nextscale.pipelines.pages.data.thresholds.adopt_recipe", lambda *_: may_answer.wait(60)
+    )
+    user.open("/thresholds/t2i/filtered")
+    user.browser.find_element("id", "min_side").send_keys(Keys.END, "0")
+    assert not user.ask("limits.inert")
+    user.ask("limits.requestSubmit(limits.appendChild(document.createElement('button')))")
+    user.press("0")
+    assert (user.ask("limits.inert"), user.ask("min_side.value")) == (True, "480")
+    may_answer.set()
+    sees(user.browser, ["Saved to the home's recipe"])
+    assert not user.ask("limits.inert")
+
+
+def test_an_open_record_leads_to_its_page_in_any_order(project, monkeypatch):
+    with visit(project.home) as visitor:
+        views = [{}, {"sort": "-sharpness"}, {"like": DOGS[1]}, {"words": "dog", "status": "kept"}]
+        orders = [visitor.sources(GALLERY, **view) for view in views]
+        monkeypatch.setattr("nextscale.pipelines.pages.data.gallery.PAGE", 2)
+        for view, names in zip(views, orders, strict=True):
+            assert visitor.sources(GALLERY, open=names[3], **view) == names[2:4]
+        assert visitor.sources(GALLERY, open=CATS[0], topic="dogs") == DOGS[:2]
+
+
+def test_a_dataset_that_is_too_large_to_join_says_so(project, monkeypatch):
+    with visit(project.home) as visitor:
+        assert "too large" not in visitor.read("/data/edit/mixed", sort="ssim")
+    monkeypatch.setattr("nextscale.pipelines.pages.common.snapshot.MOST_RECORDS", 6)
+    with visit(project.home) as visitor:
+        assert "too large to show with its scores" in visitor.read("/data/edit/mixed")
+        assert len(visitor.sources("/data/edit/mixed")) == 3
+
+
+def test_a_download_is_only_a_small_export_without_forgotten_records(project, tmp_path, monkeypatch):
+    (secret := tmp_path / "secret").mkdir()
+    (secret / "README.md").write_text("secret")
+    with visit(project.home) as visitor:
+        folder = reserve_export(visitor.site, "t2i")
+        url = f"/dataset/t2i/download/{folder.name}"
+        assert visitor.get(url).status_code == 404
+        project.export_dataset(folder)
+        assert len(zipfile.ZipFile(io.BytesIO(visitor.get(url).content)).namelist()) == 10 + 2
+
+        (linked := folder.with_name("t2i-20000101-000000")).symlink_to(secret)
+        shutil.copy(f"{folder}.takedowns.txt", f"{linked}.takedowns.txt")
+        for name in (
+            linked.name,
+            "%2e%2e",
+            "..%2F..%2Fsecret",
+            f"{folder.name}%2FREADME.md",
+            f"{folder.name}%0A",
+        ):
+            assert visitor.get(f"/dataset/t2i/download/{name}").status_code == 404, name
+        for target in (secret, secret / "README.md"):
+            (folder / "images/link").symlink_to(target)
+            assert "contains a link" in visitor.get(url).text
+            (folder / "images/link").unlink()
+
+        with monkeypatch.context() as patch:
+            patch.setattr("nextscale.pipelines.pages.data.dataset_download.MAX_MEGABYTES", 0)
+            for page in (visitor.get(url).text, visitor.read("/dataset/t2i")):
+                assert ("over the download limit" in page, url in page) == (True, False)
+        with visit(project.home, read_only=True) as shared:
+            assert shared.get(url).status_code == 404
+            assert "Export…" not in shared.read(GALLERY)
+
+        assert visitor.get(url).status_code == 200
+        row = project.catalogue("t2i/scored").to_pylist()[0]
+        gone = Forgotten(sample_id=f"{row['sample_id']:016x}", family="t2i", records=(row["source"],))
+        add_forgotten(project.home, [gone])
+        refused = visitor.get(url)
+        assert (refused.status_code, "Export again" in refused.text) == (409, True)
+        assert url not in visitor.read("/dataset/t2i")
+
+
+@pytest.mark.parametrize("size", [(854, 480), (97, 129)])
+def test_a_clip_states_the_colour_matrix_that_it_is_encoded_with(size):
+    colour = (30, 200, 40)
+    data = _encode([Frame(step / 10, np.full((*size, 3), colour, np.uint8)) for step in range(3)], 0)
+    with av.open(io.BytesIO(data)) as file:
+        frame = next(file.decode(video=0))
+    assert frame.colorspace == 1  # BT.709
+    luma = 16 + 219 * np.dot(colour, (0.2126, 0.7152, 0.0722)) / 255  # With BT.601, it would be 15 lower.
+    assert frame.to_ndarray()[10, 10] == pytest.approx(luma, abs=2)
 
 
 def test_an_export_has_the_chosen_records_as_crops_or_originals(project, tmp_path):

@@ -10,7 +10,7 @@ export function changeAddress(changes, base = location.href) {
   return url;
 }
 
-export const gridAddress = () => changeAddress({ open: "", open_drop: "" });
+export const gridAddress = () => changeAddress({ open: "", open_drop: "", skipped: "" });
 
 /** Return the query string of the parameters that decide which records match. */
 export const filterQuery = () => changeAddress({ page: "", size: "", sort: "" }, gridAddress()).search;

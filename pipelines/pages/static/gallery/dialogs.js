@@ -9,6 +9,7 @@ const replacing = document.querySelector("#replacing");
 const exporting = document.querySelector("#exporting");
 
 let typing, polling;
+let watches = ""; // It is set once the open dialog has seen an export run, whose outcome it then reports.
 
 function previewReplacement() {
   const [form, preview] = ["form", "#replace-preview"].map((one) => replacing.querySelector(one));
@@ -25,15 +26,16 @@ function previewReplacement() {
   }, TYPING_PAUSE_MS));
 }
 
-const exportAddress = () => changeAddress({ stage: document.querySelector("#gallery").dataset.stage }, exporting.dataset.url + filterQuery());
+const exportAddress = () => changeAddress({ stage: document.querySelector("#gallery").dataset.stage, watches }, exporting.dataset.url + filterQuery());
 
 async function loadExport() {
   clearTimeout(polling);
-  if (!exporting.open) return;
+  if (!exporting?.open) return;
   exporting.querySelector("#export-form").innerHTML = await requestHtml(exportAddress()).catch((error) => {
     announce(error.message, true);
     return "";
   });
+  if (exporting.querySelector("[data-exports]")) watches = "true";
   if (exporting.querySelector("[data-waits]")) polling = setTimeout(loadExport, POLL_MS);
   const choice = exporting.querySelector("[value=selection]");
   if (!choice || !countSelected()) return;
@@ -44,11 +46,13 @@ async function loadExport() {
 
 export async function startExport(form) {
   await request(exportAddress(), addSelection(new URLSearchParams(new FormData(form))));
+  watches = "true";
   await loadExport();
 }
 
 export async function openDialog(id) {
-  exporting.querySelector("#export-form").replaceChildren();
+  watches = "";
+  exporting?.querySelector("#export-form").replaceChildren();
   document.getElementById(id).showModal();
   if (replacing?.open) previewReplacement();
   await loadExport();

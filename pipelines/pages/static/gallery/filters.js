@@ -2,7 +2,7 @@
 
 import { changeAddress, readParameter } from "./address.js";
 import { refreshGrid } from "./navigation.js";
-import { enqueue, request } from "./requests.js";
+import { dismissMessage, enqueue, request } from "./requests.js";
 
 const TYPING_PAUSE_MS = 300;
 const form = document.querySelector("#filters");
@@ -22,6 +22,7 @@ export function fillFilters() {
 }
 
 function applyFilters(field, isTyped) {
+  dismissMessage();
   if (field === content) form.elements.like.value = "";
   // A search must not wait for its encoder in the queue, where it would hold up the viewer.
   isSearchWaiting = content?.value && !isEncoderReady;

@@ -6,7 +6,7 @@ import { fillFilters } from "./filters.js";
 import { layOutGrid, moveFocus } from "./grid.js";
 import { startClip } from "./media.js";
 import { correct, go, refreshGrid, render, step } from "./navigation.js";
-import { enqueue } from "./requests.js";
+import { dismissMessage, enqueue } from "./requests.js";
 import { showSelection } from "./selection.js";
 import { hasTypedText, isDialog, isViewing, viewer } from "./viewer.js";
 
@@ -29,7 +29,11 @@ const ACTIONS = {
 function findAction(element) {
   const selector = Object.keys(ACTIONS).find((one) => element.closest(one));
   const control = selector && element.closest(selector);
-  return control && (() => ACTIONS[selector](control));
+  if (!control) return null;
+  return () => {
+    dismissMessage();
+    return ACTIONS[selector](control);
+  };
 }
 
 document.addEventListener("click", (event) => {
@@ -77,6 +81,10 @@ function handleKey(event) {
     return true;
   }
   typedAhead = key.toLowerCase() === "e" ? "" : null;
+  if (key === "?") {
+    enqueue(() => openDialog("shortcuts"));
+    return true;
+  }
   if (isArrow && !isViewing()) return moveFocus(key);
   if (key === " " && target.matches(".tile > a")) {
     target.previousElementSibling?.click();
@@ -98,6 +106,7 @@ viewer.addEventListener("close", () => enqueue(() => !viewer.open && readParamet
 
 addEventListener("popstate", () => {
   document.querySelector(".sheet[open]")?.close();
+  dismissMessage();
   fillFilters();
   enqueue(render);
 });

@@ -13,8 +13,8 @@ export async function render() {
   const saved = await saveTypedText();
   const isOpen = !isDialog || readParameter("open");
   if (isDialog && (!isGridCurrent() || (isGridStale && !isOpen))) await refreshGrid();
-  if (isOpen) await loadViewer();
-  else closeViewer();
+  if (isOpen) await loadViewer(saveTypedText);
+  else await saveTypedText().then(closeViewer);
   if (saved) announce(saved.message);
 }
 
@@ -53,19 +53,31 @@ async function turnPage(direction) {
   return listLinks().at(direction > 0 ? 0 : -1);
 }
 
+/** Note that a text is saved with a value. What the user has typed since then still counts as unsaved. */
+function markSaved(text, value) {
+  if (value !== text.defaultValue) text.previousElementSibling.value = ""; // The hash of the shown text no longer holds.
+  text.defaultValue = value;
+}
+
 async function post(button) {
   const { form } = button;
   const body = new URLSearchParams(new FormData(form, button));
+  const sent = [...form.querySelectorAll("textarea")].map((text) => [text, text.value]);
   const isOfMany = ["selection", "replacement"].includes(form.dataset.corrects);
   isGridStale = true;
   const response = await (isOfMany ? request(form.action + filterQuery(), addSelection(body)) : request(form.action, body));
-  if (["edit", "keep"].includes(button.value)) for (const text of form.querySelectorAll("textarea")) text.defaultValue = text.value;
+  if (["edit", "keep"].includes(button.value)) for (const [text, value] of sent) markSaved(text, value);
   if (isOfMany) clearSelection();
   form.closest(".sheet")?.close();
   return response.json();
 }
 
-const saveTypedText = () => hasTypedText() && post(viewer.querySelector("#save-text"));
+/** Save the typed text, also if the user types on during the request. Return the last response, if any. */
+async function saveTypedText() {
+  let saved;
+  while (hasTypedText()) saved = await post(viewer.querySelector("#save-text"));
+  return saved;
+}
 
 /** Send the correction of a button's form, and show its result. Reject and Keep lead to the next record. */
 export async function correct(button) {
@@ -76,6 +88,7 @@ export async function correct(button) {
     throw error;
   });
   if (isDialog && kind === "record" && ["reject", "keep"].includes(button.value)) await step(1);
+  else if (button.value === "edit") await loadViewer();
   else if (isViewing() && findLink(record)) await go(viewerAddress(findLink(record)), "replaceState");
   else await render();
   announce(message);

@@ -27,6 +27,9 @@ export function announce(text, isError = false) {
   hiding = setTimeout(() => toast.remove(), isError ? 12000 : 5000);
 }
 
+/** Remove the message about an earlier action. Call this when the user starts another. */
+export const dismissMessage = () => toast.remove();
+
 const waiting = [];
 
 /** Run a task after all earlier tasks, so that a fast typist's second key acts on the second record. */

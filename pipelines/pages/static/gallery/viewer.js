@@ -8,12 +8,18 @@ import { requestHtml } from "./requests.js";
 export const viewer = document.querySelector("#viewer");
 export const isDialog = viewer.matches("dialog");
 export const isViewing = () => !isDialog || viewer.open;
-export const hasTypedText = () => [...viewer.querySelectorAll("textarea")].some((one) => one.value !== one.defaultValue.replace(/\r\n?/g, "\n"));
+const listTexts = () => [...viewer.querySelectorAll("textarea")];
+const isTyped = (text) => text.value !== text.defaultValue.replace(/\r\n?/g, "\n");
+export const hasTypedText = () => listTexts().some(isTyped);
 
-export async function loadViewer() {
+/** Load the record that the address names. `leave` saves what was typed meanwhile into another record. */
+export async function loadViewer(leave) {
   const [source, drop] = (isDialog ? ["open", "open_drop"] : ["source", "drop"]).map(readParameter);
   const path = isDialog ? `/viewer/${document.querySelector("#gallery").dataset.stage}` : location.pathname.replace("record", "viewer");
   const html = await requestHtml(changeAddress({ source, drop, model: readParameter("model") }, path));
+  const isSame = source === (viewer.dataset.source ?? source);
+  if (!isSame) await leave?.();
+  const [texts, focused] = [isSame ? listTexts() : [], document.activeElement];
   const sections = [...viewer.querySelectorAll("details[id]")];
   viewer.innerHTML = html;
   viewer.dataset.source = source;
@@ -24,7 +30,16 @@ export async function loadViewer() {
   }
   // With the focus on a long document, the up and down arrows scroll it.
   (viewer.querySelector(".segments") ?? viewer).focus({ preventScroll: true });
+  listTexts().forEach((text, at) => texts[at] && continueTyping(text, texts[at], texts[at] === focused));
   startClip();
+}
+
+/** Carry the unsaved text and the cursor over from the field that a reload of the record has replaced. */
+function continueTyping(text, old, hadFocus) {
+  if (isTyped(old)) text.value = old.value;
+  if (!hadFocus) return;
+  text.focus({ preventScroll: true });
+  text.setSelectionRange(old.selectionStart, old.selectionEnd);
 }
 
 function showPosition(link) {
