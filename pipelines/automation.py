@@ -1,7 +1,7 @@
 """Define the Dagster sensors and the nightly schedule that keep a project's packs up to date.
 
-Only the sensor that discovers new data is on by default. No sensor or schedule starts a training: they report
-which trainings are needed, and continue once a user has run them.
+Of these, only the sensor that discovers new data is on by default. No sensor or schedule starts a training:
+they report which trainings are needed, and continue once a user has run them.
 
 Each tick reloads the project, as runs do, because the server is long-lived and the recipe and the list of
 forgotten documents can change in the meantime.

@@ -5,14 +5,16 @@ from __future__ import annotations
 import dagster as dg
 
 from nextscale.assets.execution.build import build_assets
+from nextscale.assets.planner.staleness_check import build_staleness_checks
 from nextscale.pipelines.automation import Load, discovery, nightly, packing
 from nextscale.pipelines.bring_up_to_date import bring_up_to_date
 from nextscale.pipelines.compare_packers import compare_packers
 from nextscale.pipelines.jobs import asset_jobs
+from nextscale.pipelines.staleness_sensor import build_staleness_sensor
 
 
 def build_definitions(load: Load) -> dg.Definitions:
-    """Build the Dagster definitions of a project: its assets, jobs, sensors and schedule.
+    """Build the Dagster definitions of a project: its assets, checks, jobs, sensors and schedule.
 
     They set no global executor, resource or logger, so they can be merged with other definitions.
 
@@ -24,8 +26,9 @@ def build_definitions(load: Load) -> dg.Definitions:
     names, update = project.namespace, bring_up_to_date(project)
     return dg.Definitions(
         assets=build_assets(project),
+        asset_checks=[build_staleness_checks(project, load)],
         jobs=[*asset_jobs(project), update, compare_packers(project)],
-        sensors=[discovery(load, names), packing(load, update, names)],
+        sensors=[discovery(load, names), packing(load, update, names), build_staleness_sensor(load, names)],
         schedules=[nightly(load, update, names, project.recipe.nightly)],
         metadata={
             names.name("recipe"): project.recipe.name,

@@ -33,6 +33,7 @@ DOCUMENTED = {
 GUARDS = {
     "assets/execution/dagster_internals.py": {
         "dagster._config": "test_the_launchpad_takes_hyperparameters",
+        "dagster._core.definitions.asset_checks": "test_a_changed_setting_warns_until_it_is_taken_back",
         "dagster._core.remote_origin": "test_runs_belong_to_their_dagster_job_in_the_code_location",
         "dagster._core.storage.event_log.sqlite": "test_dagster_reuses_the_engine_of_an_event_log",
         "dagster._core.storage.noop_compute_log_manager _compute_log_manager": (

@@ -42,6 +42,7 @@ def old_check_results(key: str, verdicts: Sequence[tuple[Check, Verdict]]) -> li
             metadata={figure: value for name in new for figure, value in by_name[name].figures.items()},
         )
         for old, new in _REPLACED.get(key, {}).items()
+        if by_name.keys() >= set(new)
     ]
 
 

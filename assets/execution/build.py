@@ -8,7 +8,7 @@ step is defined.
 """
 
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from functools import partial
@@ -21,7 +21,7 @@ import dagster as dg
 from nextscale.assets.checks import Check, Verdict
 from nextscale.assets.compat.correction_contents import add_missing_contents, add_missing_outlines
 from nextscale.assets.compat.legacy_outputs import is_exempt_from_checks, is_stand_in, retire_legacy_outputs
-from nextscale.assets.compat.old_checks import old_check_results, old_check_specs
+from nextscale.assets.compat.old_checks import old_check_specs
 from nextscale.assets.execution.at_launch import (
     apply_launch_hyperparameters,
     form,
@@ -35,6 +35,7 @@ from nextscale.assets.execution.before_training import (
     with_previews,
 )
 from nextscale.assets.execution.canceling import mark_canceling
+from nextscale.assets.execution.check_results import convert_verdicts, repeat_checks
 from nextscale.assets.execution.cpu_fallback import apply_fallback, fall_back_to_cpus
 from nextscale.assets.execution.early_drops import find_awaited_output
 from nextscale.assets.execution.gpu_setup import check_gpu_setup_of, check_gpu_use_of
@@ -133,13 +134,25 @@ def _build_asset(asset: JobAsset, assets: Mapping[str, JobAsset], project: Proje
         own = asset.partitioning if family == asset.family else "none"
         deps.append(dg.AssetDep(names.key(key), partition_mapping=dagster_mapping(own, partitioning)))
 
-    @dg.asset(
+    description = page_description(asset.key, asset.description) if project.has_pages else asset.description
+    settings = form(asset, project.recipe, project.change_stages is not None)
+    output = dg.AssetOut(
         key=names.key(asset.key),
-        deps=deps,
         group_name=names.name(asset.group),
-        description=page_description(asset.key, asset.description)
-        if project.has_pages
-        else asset.description,
+        description=description,
+        code_version=asset.code_version(project.recipe),
+        metadata={"job": asset.job, "recipe": project.recipe.name},
+        kinds={"ray", *_KINDS.get(asset.group, ())},
+        is_required=False,
+    )
+
+    # Unlike `dg.asset`, this decorator lets a run select the asset's checks without the asset.
+    @dg.multi_asset(
+        name=names.key(asset.key).to_python_identifier(),
+        description=f"{asset.description} {settings.description}" if settings else asset.description,
+        outs={"result": output},
+        deps=deps,
+        can_subset=True,
         partitions_def=partitions_of(asset.partitioning, asset.family, asset.levels, names),
         check_specs=[
             dg.AssetCheckSpec(
@@ -148,14 +161,16 @@ def _build_asset(asset: JobAsset, assets: Mapping[str, JobAsset], project: Proje
             for check in asset.checks
         ]
         + old_check_specs(asset.key, names.key(asset.key)),
-        code_version=asset.code_version(project.recipe),
-        config_schema=form(asset, project.recipe, project.change_stages is not None),
-        metadata={"job": asset.job, "recipe": project.recipe.name},
-        kinds={"ray", *_KINDS.get(asset.group, ())},
+        config_schema=settings.config_type.fields if settings else None,
         pool=names.pool(pool_of(asset)),
     )
-    def compute(context: dg.AssetExecutionContext) -> Iterator[dg.MaterializeResult[None]]:
+    def compute(
+        context: dg.AssetExecutionContext,
+    ) -> Iterator[dg.MaterializeResult[None] | dg.AssetCheckResult]:
         try:
+            if not context.selected_asset_keys:
+                yield from repeat_checks(asset, project, context)
+                return
             with project.around_step():
                 launched, own = apply_launch_hyperparameters(project, context.run.run_config), asset
                 if launched is not project:
@@ -249,7 +264,7 @@ def _materialize(
             CHECKS_TAG: "passed" if passed else "failed",
             "dagster/code_version": asset.code_version(project.recipe),
         },
-        check_results=_convert_verdicts(verdicts) + old_check_results(asset.key, verdicts),
+        check_results=convert_verdicts(asset.key, verdicts, context),
     )
 
 
@@ -310,20 +325,6 @@ def _describe_provenance(asset: JobAsset, place: Place, project: Project) -> dic
     models = {f"model: {name}": commit for name, commit in origin.models.items()} if origin else {}
     plugins = plugins_in(asset.settings(project.recipe, place.partition))
     return models | {f"plug-in: {key}": plugin.identity for key, plugin in plugins}
-
-
-def _convert_verdicts(verdicts: Sequence[tuple[Check, Verdict]]) -> list[dg.AssetCheckResult]:
-    """Convert the verdicts of an output's checks to Dagster's check results."""
-    return [
-        dg.AssetCheckResult(
-            check_name=check.name,
-            passed=verdict.passed,
-            severity=dg.AssetCheckSeverity.ERROR if check.blocks else dg.AssetCheckSeverity.WARN,
-            description=verdict.why,
-            metadata=verdict.figures,
-        )
-        for check, verdict in verdicts
-    ]
 
 
 def _build_output(

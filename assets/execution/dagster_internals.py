@@ -16,6 +16,9 @@ from typing import Any
 import dagster as dg
 import yaml
 from dagster._config import ConfigType, ConfigTypeKind, PostProcessingError
+from dagster._core.definitions.asset_checks.asset_check_evaluation import (
+    AssetCheckEvaluationTargetMaterializationData,
+)
 from dagster._core.remote_origin import RegisteredCodeLocationOrigin, RemoteRepositoryOrigin
 from dagster._core.storage.noop_compute_log_manager import NoOpComputeLogManager
 from dagster._utils.interrupts import check_captured_interrupt as check_captured_interrupt
@@ -54,6 +57,13 @@ def with_code_location(
     view.create_run_for_job = partial(instance.create_run_for_job, remote_job_origin=origin)
     same: dg.DagsterInstance = view
     return same
+
+
+def identify_materialization(record: dg.EventLogRecord) -> AssetCheckEvaluationTargetMaterializationData:
+    """Return the reference with which the result of a check names the materialisation that it is about."""
+    return AssetCheckEvaluationTargetMaterializationData(
+        storage_id=record.storage_id, run_id=record.run_id, timestamp=record.timestamp
+    )
 
 
 def freeze_partitions(instance: dg.DagsterInstance, keys: Mapping[str, Sequence[str]]) -> dg.DagsterInstance:

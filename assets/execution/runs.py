@@ -18,6 +18,9 @@ LOCATION = "nextscale.pipelines.definitions"
 _LAUNCHER_TAGS = ("dagster/sensor_name", "dagster/schedule_name")
 """The run tags from which Dagster's UI shows what launched a run. Without them, it shows "Manual"."""
 
+_BUILDS_TAG = "builds"
+"""The run tag that names a run's assets. It tells apart runs that build different parts of one job."""
+
 _QUIET = {"loggers": {"console": {"config": {"log_level": "CRITICAL"}}}}
 
 
@@ -37,6 +40,7 @@ def execute(
     attributed to the sensor or schedule that launched `parent`.
     """
     tags = {name: parent.tags[name] for name in _LAUNCHER_TAGS if parent and name in parent.tags}
+    tags[_BUILDS_TAG] = _summarize_assets(keys)
     place = LOCATION, "__repository__"
     if parent and parent.remote_job_origin:
         origin = parent.remote_job_origin.repository_origin
@@ -55,3 +59,9 @@ def execute(
             run_id=run_id,
             tags=tags,
         )
+
+
+def _summarize_assets(keys: Sequence[dg.AssetKey]) -> str:
+    """Name one or two assets, or else the first and the last, so that the text fits in the list of runs."""
+    names = [key.to_user_string() for key in keys]
+    return ", ".join(names) if len(names) <= 2 else f"{names[0]} to {names[-1]}"

@@ -29,6 +29,7 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 from nextscale.assets.execution.dagster_internals import code_server, daemon_command, switch_instigator
 from nextscale.assets.execution.history_files import share_history_files
 from nextscale.assets.execution.runs import LOCATION
+from nextscale.assets.planner.staleness_check import update_staleness_checks
 from nextscale.infra.config.settings import resolve_home
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import BASE_FAMILY
@@ -41,7 +42,7 @@ from nextscale.pipelines.pages.common.snapshot import SnapshotCache
 from nextscale.pipelines.pages.dagster_link import add_link_back
 from nextscale.pipelines.pages.data.content_search import prepare_search
 from nextscale.pipelines.pages.site import DAGSTER
-from nextscale.pipelines.workspace.home import take_turn_to_open
+from nextscale.pipelines.workspace.home import resume, take_turn_to_open
 
 _MODULE = "nextscale.pipelines.code_location"
 _GRACE_SECONDS = 5
@@ -66,6 +67,7 @@ def main(port: int) -> None:
     ):
         pages = Guard(create_app(site))
         threading.Thread(target=read_ahead, args=(site.home,), daemon=True).start()
+        threading.Thread(target=_show_stale_assets, args=(site.home,), daemon=True).start()
         # The shared UI has its own port, because visitors who come through a proxy or a tunnel would seem to
         # come from this machine.
         shared = Guard(create_app(replace(site, read_only=True)), token) if token else None
@@ -94,6 +96,12 @@ def main(port: int) -> None:
         finally:
             # Otherwise a request that waits for the workspace would keep this process alive.
             workspace.cancel()
+
+
+def _show_stale_assets(home: SnapshotCache) -> None:
+    """Update Dagster's checks `up_to_date` now, because their sensor starts later than Dagster's UI."""
+    with suppress(UserError):  # The sensor's first tick reports the problem.
+        update_staleness_checks(resume(home.uri).project(), home.instance)
 
 
 def _load_search(home: SnapshotCache) -> None:

@@ -45,7 +45,7 @@ def names_in(defs):
         "partitions": {one.name for one in partitions if isinstance(one, dg.DynamicPartitionsDefinition)},
         "jobs": {job.name for job in jobs},
         "ops": {op.name for op in ops},
-        "pools": {op.pool for op in ops},
+        "pools": {op.pool for op in ops if op.pool},
         "limits": {job.tags["nextscale/alone"] for job in jobs if job.tags},
         "automation": {one.name for one in (*defs.sensors, *defs.schedules)},
         "metadata": set(defs.metadata),

@@ -415,10 +415,10 @@ def test_the_schedule_ticks_once_a_day_across_clock_changes(
     assert [((one - start).days, one.hour) for one in times] == list(enumerate(hours_in_utc))
 
 
-def test_nothing_but_the_search_for_data_is_on_from_the_start(folder: Project) -> None:
+def test_only_the_sensors_that_start_no_run_are_on_from_the_start(folder: Project) -> None:
     definitions = definitions_of(folder)
     on = {s.name for s in definitions.sensors or () if s.default_status == dg.DefaultSensorStatus.RUNNING}
-    assert on == {"discover"}
+    assert on == {"discover", "report_staleness"}
     (schedule,) = definitions.schedules or ()
     assert schedule.default_status == dg.DefaultScheduleStatus.STOPPED
 

@@ -60,7 +60,8 @@ def test_runs_belong_to_their_dagster_job_in_the_code_location(curated: Curated)
     runs = instance.get_runs(dg.RunsFilter(job_name="curate_t2i", tags=location))
     assert len(runs) == instance.get_runs_count()
     assert runs[-1].asset_selection == {asset_key(f"t2i/{stage}") for stage in STAGES}
-    assert all(tag.startswith("dagster/") for tag in runs[-1].tags)
+    own = {tag: value for tag, value in runs[-1].tags.items() if not tag.startswith("dagster/")}
+    assert own == {"builds": "t2i/scored to t2i/captioned"}
 
 
 def test_a_description_has_words_for_the_card_then_a_link_and_the_cover(tmp_path: Path) -> None:
