@@ -12,6 +12,7 @@ the [recipe keys](recipe.md). [Limits of the readers](folders.md#limits-of-the-r
 dataset is searched for captions and splits."""
 
 _SOURCES = "jobs.ingest.sources"
+_GENERATE_PAGE = "pipelines.pages.generate.generate_page"
 
 LIMITS = {
     "Data": {
@@ -45,6 +46,8 @@ LIMITS = {
         "trainings of a sweep": "pipelines.pages.training.launch_form:MAX_SWEEP",
         "requests in the queue": "pipelines.pages.training.launch_queue:MAX_REQUESTS",
         "records that a page loads": "pipelines.pages.common.snapshot:MOST_RECORDS",
+        "images in the Generate page's history": f"{_GENERATE_PAGE}:MAX_HISTORY_IMAGES",
+        "bytes of that history, with its input images": f"{_GENERATE_PAGE}:MAX_HISTORY_BYTES",
     },
 }
 """The constant that holds each limit, as `module:NAME`, by heading and by description."""

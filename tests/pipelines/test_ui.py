@@ -30,6 +30,7 @@ from nextscale.assets.home.project import Project
 from nextscale.assets.planner.plan import materialize_stale
 from nextscale.jobs.common.encoders.int8 import probe_images
 from nextscale.jobs.sample_data.scenes.sample import make_sample
+from nextscale.pipelines.pages.generate.generate_page import MAX_HISTORY_BYTES, MAX_HISTORY_IMAGES
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.recipes.drafting import begin
 
@@ -195,6 +196,87 @@ def test_a_picture_is_drawn_and_edited(browser: webdriver.Chrome, server: str, t
     assert browser.find_element("css selector", ".warnings img").get_property("naturalWidth") == 128
 
 
+def read_history(browser: webdriver.Chrome) -> list[str]:
+    """Return the prompts in the history of the Generate page, newest first."""
+    return browser.execute_script(
+        "return [...document.querySelectorAll('#history h3')].map(h => h.textContent)"
+    )
+
+
+def test_generated_images_stay_with_their_settings_in_this_browser_only(
+    browser: webdriver.Chrome, server: str
+) -> None:
+    def read_field(name: str) -> str:
+        return browser.find_element("name", name).get_property("value")
+
+    def read_bytes(selector: str) -> list[int]:
+        script = """
+            const image = document.querySelector(arguments[0]);
+            const canvas = new OffscreenCanvas(64, 64).getContext('2d');
+            image.loading = 'eager';
+            return image.decode().then(() => canvas.drawImage(image, 0, 0))
+                .then(() => [...canvas.getImageData(0, 0, 64, 64).data]);
+        """
+        return browser.execute_script(script, selector)
+
+    prompt, instruction = f"a red circle {MARKUP}", "Change the background to black."
+    browser.get(f"{server}/draw")
+    browser.find_element("name", "guidance").send_keys("2.5")
+    browser.find_element("name", "prompt").send_keys(f"{prompt}\n")
+    click(browser, "Edit", "#history button")
+    browser.switch_to.active_element.send_keys(f"{instruction}\n")
+    wait_on_page(browser, lambda: len(read_history(browser)) == 2, "the edit to be stored")
+    edited = read_bytes(".result")
+    browser.get(f"{server}/draw?model=emoji")
+    sees(browser, [prompt, "guidance 2.5", "Edited from"])
+    assert read_history(browser) == [instruction, prompt]
+    assert read_bytes(".generated") == edited != read_bytes(".sources img")
+    click(browser, "Reuse settings", "#history li:first-child button")
+    assert [read_field(name) for name in ("prompt", "model", "guidance")] == [instruction, "scenes", "2.5"]
+    click(browser, "Edit", "#go")
+    sees(browser, ["Finished."])
+    assert read_bytes(".result") == edited, "the random seed and the input image were restored"
+    click(browser, "Remove")
+    wait_on_page(browser, lambda: read_history(browser) == [instruction] * 2, "the oldest image to go")
+    browser.refresh()
+    sees(browser, ["Edited from"])
+    assert read_history(browser) == [instruction] * 2
+    shared = f"http://127.0.0.1:{int(server.rpartition(':')[2]) + 1}"
+    browser.get(f"{shared}/?token={TOKEN}")
+    sees(browser, ["read-only"])
+    assert browser.execute_script("return indexedDB.databases()") == []
+    assert browser.execute_script("return fetch('/draw').then(response => response.status)") == 404
+    browser.get(f"{server}/draw")
+    sees(browser, ["Edited from"])
+    browser.find_element("id", "clear-history").click()
+    browser.switch_to.alert.accept()
+    wait_on_page(browser, lambda: not read_history(browser), "the history to be cleared")
+
+
+def test_the_history_keeps_the_newest_images_within_its_limits(
+    browser: webdriver.Chrome, server: str
+) -> None:
+    script = """
+        const [home, sizes] = arguments;
+        return import('/static/image_store.js').then(async ({ ImageStore }) => {
+            const store = new ImageStore(home, 3, 10000);
+            const half = (size) => new Blob([new Uint8Array(size / 2)]);
+            for (const size of sizes) {
+                await store.add({ image: half(size), inputs: [half(size)] }).catch(() => {});
+            }
+            return (await store.list()).map((entry) => 2 * entry.image.size);
+        });
+    """
+    browser.get(f"{server}/draw")
+    sees(browser, ["Generate"])
+    limits = browser.execute_script("return {...document.querySelector('#history').dataset}")
+    assert (int(limits["maxImages"]), int(limits["maxBytes"])) == (MAX_HISTORY_IMAGES, MAX_HISTORY_BYTES)
+    assert browser.execute_script(script, "a", [10, 20, 30, 40]) == [40, 30, 20]
+    assert browser.execute_script(script, "a", [6000, 5000]) == [5000]
+    assert browser.execute_script(script, "a", [10002]) == [5000], "an image that is too large displaces none"
+    assert browser.execute_script(script, "another home", []) == []
+
+
 def test_a_setting_is_checked_previewed_and_saved(
     browser: webdriver.Chrome, server: str, project: Project
 ) -> None:
@@ -216,6 +298,27 @@ def test_a_setting_is_checked_previewed_and_saved(
     click(browser, "Set by the Settings page", "a")
     click(browser, "Take back", "[value$=max_aspect]")
     wait_on_page(browser, lambda: resume(project.home).recipe == before, "the setting to be taken back")
+
+
+def test_dagster_marks_a_stale_asset_and_gives_the_reason(
+    browser: webdriver.Chrome, server: str, project: Project
+) -> None:
+    def read_marked() -> str:
+        return browser.execute_script(
+            "return [...document.querySelectorAll('[data-stale]')].map(node => node.textContent).join()"
+        )
+
+    before = resume(project.home).recipe.curation.t2i.filters.min_entropy
+    begin(project.home, None, ["curation.t2i.filters.min_entropy=0.0625"])
+    try:
+        browser.get(f"{server}/dagster/assets/t2i/filtered?view=lineage")
+        sees(browser, ["scored", " stale"])
+        wait_on_page(browser, lambda: "filtered" in read_marked(), "the stale asset to be marked")
+        assert "scored" not in read_marked()
+        browser.get(f"{server}/dagster/assets/t2i/filtered?view=checks&checkDetail=up_to_date")
+        sees(browser, ["stale: ", "min_entropy", "0.0625", "Execute all"])
+    finally:
+        begin(project.home, None, [f"curation.t2i.filters.min_entropy={before}"])
 
 
 def test_pages_fit_a_phone_and_load_nothing_from_elsewhere(browser: webdriver.Chrome, server: str) -> None:

@@ -1,6 +1,7 @@
 """Serve the Generate page, and the models behind it.
 
-The page is a client of the same OpenAI-compatible API that `nextscale serve` offers, mounted at `/v1`.
+The page is a client of the same OpenAI-compatible API that `nextscale serve` offers, mounted at `/v1`. The
+server stores no generated image: the page keeps its history in the browser (`static/image_store.js`).
 """
 
 from __future__ import annotations
@@ -19,8 +20,9 @@ from nextscale.pipelines.pages.common.home_models import open_for_request
 from nextscale.pipelines.pages.common.snapshot import SnapshotCache
 from nextscale.pipelines.pages.overview.overview_images import find_latest_samples
 from nextscale.pipelines.pages.site import Here
+from nextscale.pipelines.workspace.models.current import find_current_model
 from nextscale.pipelines.workspace.models.labels import Label, get_title, read_labels
-from nextscale.pipelines.workspace.models.resolve import find_current_model, find_model, stored_models
+from nextscale.pipelines.workspace.models.resolve import find_model, stored_models
 from nextscale.pipelines.workspace.models.stored_model import StoredModel
 
 if TYPE_CHECKING:
@@ -30,6 +32,12 @@ BATCH = 4
 
 IDLE_SECONDS = 600
 """The number of seconds without a request after which the model is unloaded, to free memory for training."""
+
+MAX_HISTORY_IMAGES = 200
+"""The maximum number of generated images that a browser keeps for a home. The oldest are removed first."""
+
+MAX_HISTORY_BYTES = 200_000_000
+"""The maximum size of those images, together with their input images and prompts."""
 
 routes = APIRouter()
 
@@ -52,6 +60,9 @@ def draw(site: Here, model: str = "", versus: str = "") -> Response:
     return site.page(
         "draw",
         groups=groups,
+        exact_names={stage: one.name for stage, one in stages.items()},
+        max_images=MAX_HISTORY_IMAGES,
+        max_bytes=MAX_HISTORY_BYTES,
         examples=find_latest_samples(site)[1],
         model=newest.get(model, model),
         versus=newest.get(versus, versus),

@@ -1,10 +1,12 @@
 // Ask /v1/images for an image from one or two models, and show it after every scale.
 
 import { NO_SERVER, clearError, showError } from "./errors.js";
+import { ImageHistory } from "./image_history.js";
 
 const $ = (selector, within = document) => within.querySelector(selector);
 const form = $("#order");
 const { placeholder } = form.prompt;
+const imageHistory = new ImageHistory({ reuse, edit });
 let inputs = [];
 let current;
 
@@ -22,14 +24,31 @@ function edit(files) {
   form.prompt.focus();
 }
 
-function ask(options, signal) {
-  if (!inputs.length) {
+/** Return the name of an option's model. A stage's own name would mean another model after the next training. */
+function getExactName(option) {
+  return option.dataset.exact ?? option.value;
+}
+
+/** Fill the form with the prompt, settings and input images of an entry of the history. */
+function reuse(entry) {
+  edit(entry.inputs);
+  for (const name of ["prompt", "seed", "guidance", "temperature", "size"]) form[name].value = entry.options[name] ?? "";
+  form.think.checked = "think" in entry.options;
+  form.versus.value = "";
+  const option = [...form.model.options].find((one) => getExactName(one) === entry.model.name);
+  clearError();
+  if (option) option.selected = true;
+  else showError(form.model, `The model ${entry.model.title} is no longer available. Choose another one.`);
+}
+
+function ask(options, files, signal) {
+  if (!files.length) {
     const headers = { "Content-Type": "application/json" };
     return fetch("/v1/images/generations", { method: "POST", headers, body: JSON.stringify(options), signal });
   }
   const body = new FormData();
   for (const [name, value] of Object.entries(options)) body.append(name, value);
-  for (const file of inputs) body.append("image[]", file);
+  for (const file of files) body.append("image[]", file);
   return fetch("/v1/images/edits", { method: "POST", body, signal });
 }
 
@@ -63,6 +82,7 @@ function warn(place, { warnings, reconstruction }) {
   if (reconstruction) $("img", place).src = URL.createObjectURL(png(reconstruction, "reconstruction"));
 }
 
+/** Show the image after one more scale, and return the image with its description. */
 function show(drawing, event, prompt, model) {
   const file = png(event.b64_json, `${prompt.slice(0, 60)}-${event.seed}`);
   const scale = picture(file, `After scale ${$(".scales", drawing).children.length + 1}`);
@@ -79,6 +99,7 @@ function show(drawing, event, prompt, model) {
     $("button", drawing).addEventListener("click", () => edit([file]));
     Object.assign($("a", drawing), { href: scale.src, download: file.name });
   }
+  return { image: file, about: $(".about", drawing).textContent };
 }
 
 form.addEventListener("submit", async (submission) => {
@@ -86,22 +107,34 @@ form.addEventListener("submit", async (submission) => {
   current?.abort();
   current = new AbortController();
   const { signal } = current;
-  const given = [...new FormData(form)].filter(([name, value]) => value !== "" && name !== "versus");
+  const given = [...new FormData(form)].filter(([name, value]) => value !== "" && name !== "model" && name !== "versus");
   // The seed is chosen here, so that both models get the same one.
   const seed = Math.floor(Math.random() * 2 ** 31);
-  const options = { seed, ...Object.fromEntries(given), stream: true, partial_images: 64 };
+  const options = { seed, ...Object.fromEntries(given) };
+  const files = inputs;
   const models = [form.model, form.versus].filter(({ value }) => value).map((select) => select.selectedOptions[0]);
   const row = Object.assign(document.createElement("div"), { className: models[1] ? "side-by-side" : "" });
   let drawing;
   clearError();
   $("#state").textContent = "Generating… The first image takes longer, because the model has to load.";
   try {
-    for (const { value, text } of models) {
+    for (const option of models) {
+      const model = { name: getExactName(option), title: option.text };
+      const request = { ...options, model: model.name, stream: true, partial_images: 64 };
       drawing = $("#drawing").content.firstElementChild.cloneNode(true);
-      for await (const event of events(await ask({ ...options, model: value }, signal))) {
-        if (!row.isConnected) $("#drawings").prepend(row);
+      for await (const event of events(await ask(request, files, signal))) {
+        if (!row.isConnected) {
+          // An earlier image leaves the top of the page only if the history has it.
+          for (const earlier of document.querySelectorAll(".drawing.stored")) earlier.remove();
+          for (const emptied of document.querySelectorAll("#drawings > :empty")) emptied.remove();
+          $("#drawings").prepend(row);
+        }
         if (!drawing.isConnected) row.append(drawing);
-        show(drawing, event, options.prompt, text);
+        const shown = show(drawing, event, options.prompt, model.title);
+        if (event.type.endsWith(".completed")) {
+          const entry = { ...shown, inputs: files, options, model, created: Date.now() };
+          drawing.classList.toggle("stored", await imageHistory.add(entry));
+        }
       }
     }
     $("#state").textContent = "Finished.";
@@ -113,6 +146,7 @@ form.addEventListener("submit", async (submission) => {
   }
 });
 
+imageHistory.refresh();
 $("#files").addEventListener("change", ({ target }) => edit([...target.files]));
 $("#anew").addEventListener("click", () => edit([]));
 
