@@ -9,7 +9,7 @@ import json
 import math
 import os
 import threading
-from collections import Counter, defaultdict
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass, field, replace
@@ -303,12 +303,11 @@ class Catalogues:
         """Return the local path of a catalogue with the scores and the rejected records of its `details`."""
         local = self._folder / f"{digest([one.content for one in (made, *made.details)])[:24]}.joined.parquet"
         if not local.exists():
-            own, earlier = self.local(replace(made, details=())), defaultdict[str, list[str]](list)
-            for one, path in self._files(made.details):
-                earlier[one.asset.key].append(self.local(one, path))
-            with self._joining, self._database.cursor() as cursor:
+            own = made.asset.key, self.local(replace(made, details=()))
+            earlier = [(one.asset.key, self.local(one, path)) for one, path in self._files(made.details)]
+            with self._joining:
                 if not local.exists():
-                    join_catalogues(cursor, (made.asset.key, own), earlier, local)
+                    join_catalogues(own, earlier, local)
         return str(local)
 
     def _columns(self, made: Made, path: str = CATALOGUE) -> list[str]:
@@ -317,7 +316,7 @@ class Catalogues:
     def _list_scores(self, made: Made) -> list[str]:
         try:
             fields = pq.read_schema(self.local(made))
-        except (duckdb.Error, pa.ArrowException):
+        except pa.ArrowException:
             return []  # The search reports that the catalogue is damaged.
         numeric = (
             one.name for one in fields if pa.types.is_floating(one.type) or pa.types.is_integer(one.type)

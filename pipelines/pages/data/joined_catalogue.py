@@ -7,59 +7,80 @@ temporary file of the web UI, and changes no output.
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 
-import duckdb
+import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
+import pyarrow.parquet as pq
+
+from nextscale.jobs.curate.catalogue import with_stage
 
 _LOCATING = ("shard", "unit", "offset")
 """The columns that locate a record in the tars of its own stage, and would mislead in another stage."""
 
 
-def join_catalogues(
-    cursor: duckdb.DuckDBPyConnection, final: tuple[str, str], earlier: Mapping[str, Sequence[str]], out: Path
-) -> None:
+def join_catalogues(final: tuple[str, str], earlier: Sequence[tuple[str, str]], out: Path) -> None:
     """Write the final catalogue's rows with the earlier rows' columns, and add the earlier rejections.
 
-    A column that both sides have comes from the final catalogue.
+    A column that both sides have comes from the final catalogue. The rows are in the order of the earlier
+    catalogues. Only the final catalogue and the names are held in memory, because the others are much wider.
 
     Args:
-        cursor: a new cursor, in which temporary views are created.
         final: the key of the final asset, and the local path of its catalogue.
-        earlier: the local paths of the catalogues of each asset that the final records come from.
+        earlier: such a pair for each catalogue that the final records come from.
         out: the Parquet file to write.
     """
-    own = _create_view(cursor, "own", final[0], [final[1]])
-    names = [f"earlier_{number}" for number in range(len(earlier))]
-    columns = [
-        _create_view(cursor, name, key, earlier[key]) for name, key in zip(names, earlier, strict=True)
-    ]
-    added = [name for name in dict.fromkeys(name for some in columns for name in some) if name not in own]
-    before = " UNION ALL BY NAME ".join(f"FROM {name}" for name in names)
-    selected = ", ".join(["own.*", *(f"before.{_quote(name)}" for name in added)])
-    query = f"""
-        WITH before AS NOT MATERIALIZED ({before})
-        SELECT {selected} FROM own LEFT JOIN before USING (source, sample_id)
-        UNION ALL BY NAME
-        SELECT before.* FROM before ANTI JOIN own USING (source, sample_id) WHERE status != 'kept'
-        ORDER BY source
-    """
-    unfinished = out.with_suffix(".unfinished")
-    cursor.sql(query).write_parquet(str(unfinished))
+    own = _add_stage(pq.read_table(final[1]), final[0]).combine_chunks()
+    schema = _combine_schemas([own.schema, *(pq.read_schema(path) for _, path in earlier)])
+    names = (
+        chunk for _, path in earlier for chunk in pq.read_table(path, columns=["source"])["source"].chunks
+    )
+    partners = pc.index_in(pa.chunked_array(names, own["source"].type), own["source"])
+    unfinished, start = out.with_suffix(".unfinished"), 0
+    with pq.ParquetWriter(unfinished, schema) as writer:
+        for key, path in earlier:
+            for batch in pq.ParquetFile(path).iter_batches():
+                rows = _conform(_add_stage(pa.table(batch), key), schema)
+                writer.write_table(_overlay(rows, own, partners.slice(start, len(rows))))
+                start += len(rows)
+        # The earlier outputs lack some records if they were rebuilt after the final one.
+        is_alone = np.ones(len(own), bool)
+        is_alone[partners.drop_null().to_numpy()] = False
+        writer.write_table(_conform(own.filter(is_alone), schema))
     unfinished.replace(out)
 
 
-def _create_view(cursor: duckdb.DuckDBPyConnection, name: str, key: str, paths: Sequence[str]) -> list[str]:
-    """Create a view of an asset's catalogues in which each row names its stage, and return its columns."""
-    rows = cursor.read_parquet(list(paths), union_by_name=True)
-    columns = [_quote(one) for one in rows.columns if one not in _LOCATING]
-    if "stage" not in rows.columns:
-        columns.append(f"'{key.partition('/')[2]}' AS stage")
-    view = rows.project(", ".join(columns))
-    cursor.register(name, view)
-    return view.columns
+def _overlay(rows: pa.Table, own: pa.Table, partners: pa.ChunkedArray) -> pa.Table:
+    """Give earlier rows the values of their `partners` in `own`. Drop the kept rows that have no partner."""
+    has_partner, later = partners.is_valid(), _conform(own.take(partners), rows.schema)
+    columns = [
+        pc.if_else(has_partner, later[name], rows[name]) if name in own.column_names else rows[name]
+        for name in rows.column_names
+    ]
+    return pa.table(columns, rows.schema).filter(pc.or_(has_partner, pc.not_equal(rows["status"], "kept")))
 
 
-def _quote(column: str) -> str:
-    """Quote a column's name for SQL. A plug-in's column may have any name."""
-    return '"' + column.replace('"', '""') + '"'
+def _add_stage(table: pa.Table, key: str) -> pa.Table:
+    return table if "stage" in table.column_names else with_stage(table, key)
+
+
+def _combine_schemas(schemas: Sequence[pa.Schema]) -> pa.Schema:
+    """Return the columns of all schemas, each with its type in the first schema that has it."""
+    types: dict[str, pa.DataType] = {}
+    for field in (field for schema in schemas for field in schema if field.name not in _LOCATING):
+        types.setdefault(field.name, field.type)
+    return pa.schema(types.items())
+
+
+def _conform(table: pa.Table, schema: pa.Schema) -> pa.Table:
+    """Convert a table to a schema. A column is null if it is missing, or has that name for something else."""
+
+    def convert(field: pa.Field) -> pa.ChunkedArray | pa.Array:
+        with suppress(KeyError, pa.ArrowInvalid, pa.ArrowNotImplementedError):
+            return table[field.name].cast(field.type)
+        return pa.nulls(len(table), field.type)
+
+    return pa.table(list(map(convert, schema)), schema)
