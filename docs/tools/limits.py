@@ -45,6 +45,7 @@ LIMITS = {
     "Web UI": {
         "trainings of a sweep": "pipelines.pages.training.launch_form:MAX_SWEEP",
         "requests in the queue": "pipelines.pages.training.launch_queue:MAX_REQUESTS",
+        "megabytes of a dataset's download": "pipelines.pages.data.dataset_download:MAX_MEGABYTES",
         "records that a page loads": "pipelines.pages.common.snapshot:MOST_RECORDS",
         "images in the Generate page's history": f"{_GENERATE_PAGE}:MAX_HISTORY_IMAGES",
         "bytes of that history, with its input images": f"{_GENERATE_PAGE}:MAX_HISTORY_BYTES",

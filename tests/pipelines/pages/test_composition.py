@@ -30,7 +30,7 @@ def client_of(figures):
         )
         for key, drops in figures.items()
     }
-    home = SimpleNamespace(stages=stages, version="1")
+    home = SimpleNamespace(stages=stages, version="1", opening_stages={}, datasets={})
     app = FastAPI()
     app.include_router(composition.routes)
     cache = SimpleNamespace(uri="/no/home", look=lambda: home, last_look=lambda: home)
