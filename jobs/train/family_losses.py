@@ -150,17 +150,21 @@ def read_family_curves(run: str) -> dict[str, dict[int, float]]:
     """Read each family's held-out loss by step. Step 0 is the measurement before the first step."""
     curves: dict[str, dict[int, float]] = {}
     for file in sorted(storage.list_files(storage.join(run, _FOLDER)), key=lambda file: file.uri):
-        if found := _FILE.fullmatch(file.uri):
-            for family, loss in _read_latest_losses(file.uri, file.version).items():
-                curves.setdefault(family, {})[int(found[1])] = loss
-    return curves
+        if _FILE.fullmatch(file.uri):
+            for family, points in _read_points(file.uri, file.version).items():
+                curves.setdefault(family, {}).update(points)
+    return {family: dict(sorted(points.items())) for family, points in curves.items()}
 
 
 @lru_cache(maxsize=10_000)
-def _read_latest_losses(uri: str, _version: str) -> dict[str, float]:
-    """Read each family's loss from one file. The web UI polls all files, so the result is cached."""
+def _read_points(uri: str, _version: str) -> dict[str, dict[int, float]]:
+    """Read each family's losses by step from one file. The web UI polls all files, so they are cached."""
     try:
         families = _File.model_validate_json(storage.find_bytes(uri) or b"").families
     except ValidationError:
         return {}
-    return {family: one.latest.loss for family, one in families.items()}
+    # A continued training has no files for its earlier steps, but knows their first and their best loss.
+    return {
+        family: {point.step: point.loss for point in (one.start, one.best, one.latest)}
+        for family, one in families.items()
+    }
