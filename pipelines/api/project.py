@@ -175,7 +175,7 @@ class Project:
         from nextscale.pipelines.workspace.data.dataset import count_datasets
 
         workspace = self._workspace()
-        found = count_datasets(workspace.project().recipe, workspace.statuses())
+        found = count_datasets(workspace.project(), workspace.statuses())
         return {family: asdict(one) for family, one in found.items()}
 
     def recipe(self, key: str | None = None) -> list[dict[str, Any]]:

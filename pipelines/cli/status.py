@@ -67,7 +67,7 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
         for summary in summaries
     ]
     metrics = read_metrics(workspace.recipe, (output for output, _ in rows))
-    datasets = count_datasets(project.recipe, outputs)
+    datasets = count_datasets(project, outputs)
     runs, warnings = _runs(workspace), read_correction_warnings(workspace)
     takedowns = (
         describe_returned_records(workspace.home, workspace.places()) if project.recipe.forgotten else []
@@ -86,10 +86,8 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
     print(f"{workspace.home}: recipe {workspace.recipe.name}{first}")
     _print_table(rows)
     for family, one in datasets.items():
-        where = " and ".join(one.assets)
-        print(
-            f"dataset {family} ({where if one.is_built else f'{where} is not built yet'}): {one.describe()}"
-        )
+        where = " and ".join(one.assets) + ("" if one.is_built else ", not up to date")
+        print(f"dataset {family} ({where}): {one.describe()}")
     for family, _, summary in sources:
         print(*summary.lines(f"raw/{family} {summary.part}".strip()), sep="\n")
     for line in (*changes, *explain_stale_outputs(outputs), *describe_training_caveats(project, outputs)):

@@ -221,7 +221,9 @@ class Snapshot:
     def dataset_counts(self) -> dict[str, DatasetCounts]:
         """The counts of each family's dataset, if any of its stages has an output."""
         counts = {key: one.counts for key, one in self.stages.items() if one.outputs}
-        return {family: found for family, one in self.datasets.items() if (found := one.count(counts))}
+        unfinished = {one.asset for stage in self.stages.values() for one in stage.statuses if not one.counts}
+        found = {family: one.count(counts, unfinished) for family, one in self.datasets.items()}
+        return {family: one for family, one in found.items() if one}
 
     def document_stages(self) -> list[Stage]:
         """Return the built stages that hold the final documents of all families."""
@@ -233,8 +235,8 @@ class Snapshot:
         """The stage on which each family opens: that of its final documents, or else its latest records."""
         latest = {one.family: one for one in self.stages.values() if one.family and one.has_records}
         # Of a family's two assets with documents, the first one counts, unless it is empty.
-        documents = sorted(self.document_stages()[::-1], key=lambda one: bool(one.counts.kept))
-        return latest | {str(one.family): one for one in documents}
+        documents = sorted(self.document_stages(), key=lambda one: not one.counts.kept)
+        return latest | {str(one.family): one for one in reversed(documents)}
 
     @cached_property
     def inventories(self) -> dict[Family, tuple[str, list[Summary]]]:

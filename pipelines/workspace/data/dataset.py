@@ -1,39 +1,28 @@
 """Say what a family's dataset is now: the assets with its final documents, and the counts of its records.
 
-The command line, the Python API and the web UI all ask this module, so they agree. It reads no file, and
-imports neither Dagster nor torch: callers pass in the recipe's assets and the counts of the finished outputs.
+The command line, the Python API and the web UI all ask this module, so they agree. It imports neither
+Dagster nor torch, and reads no catalogue: all counts come from the outputs' manifests.
 """
 
 from __future__ import annotations
 
 from collections import Counter, defaultdict
-from collections.abc import Container, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Collection, Container, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
 from functools import cached_property
-from typing import Protocol
 
 from nextscale.assets.curate.corrections import select_final
 from nextscale.assets.graph import job_assets
+from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
+from nextscale.assets.planner.status import StageStatus
+from nextscale.assets.stage_result import StageResult
 from nextscale.infra.families import BASE_FAMILY, SPECS
 from nextscale.infra.family_spec import FamilySpec
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.tally import Tally
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.pipelines.workspace.data.flows import Flow, find_flows
 from nextscale.pipelines.workspace.recipes.fit_finetune import has_placeholder
-
-
-class CountedOutput(Protocol):
-    """An output with its record counts, such as a `StageStatus` or a `StageResult`."""
-
-    @property
-    def asset(self) -> str:
-        """The key of the output's asset."""
-
-    @property
-    def counts(self) -> Counts | None:
-        """The output's record counts, or None if the output is not finished."""
 
 
 @dataclass(frozen=True)
@@ -43,7 +32,10 @@ class DatasetCounts:
     assets: list[str]
     """The keys of the assets that hold the kept records, or will hold them once they are built."""
     is_built: bool
-    """Whether the counts reach those assets. Otherwise they end at the last stage that has an output."""
+    """Whether those assets are built for the current settings and corrections.
+
+    Otherwise the counts are those of the latest outputs, and end at the last stage that has any.
+    """
     total: int
     kept: int
     rejected: int
@@ -114,15 +106,20 @@ class Dataset:
         found = [(flow, reached[1]) for flow in self.flows if (reached := flow.tally(counts))]
         return _add_flows(found) if found else None
 
-    def count(self, counts: Mapping[str, Counts]) -> DatasetCounts | None:
-        """Count the dataset's records, or return None if no stage has counts. See `tally` for `counts`."""
+    def count(self, counts: Mapping[str, Counts], unfinished: Collection[str] = ()) -> DatasetCounts | None:
+        """Count the dataset's records, or return None if no stage has counts.
+
+        Args:
+            counts: the counts of each stage's latest outputs, as for `tally`.
+            unfinished: the keys of the assets that lack an output for the current recipe.
+        """
         if (tally := self.tally(counts)) is None:
             return None
         reached = {found[0] for flow in self.flows if (found := flow.tally(counts))}
         total, rejected = subtract_restored(tally)
         return DatasetCounts(
             assets=self.keys,
-            is_built=reached.issuperset(self.keys),
+            is_built=reached.difference(unfinished).issuperset(self.keys),
             total=total,
             kept=tally.kept,
             rejected=rejected + tally.forgotten,
@@ -146,7 +143,7 @@ def find_final_key(assets: Iterable[JobAsset], key: str) -> str:
     return next((one.key for one in assets if one.corrects == key), key)
 
 
-def sum_counts(outputs: Iterable[CountedOutput]) -> dict[str, Counts]:
+def sum_counts(outputs: Iterable[StageStatus | StageResult]) -> dict[str, Counts]:
     """Add up the counts of the finished outputs, by asset key."""
     counts: dict[str, Counts] = {}
     for one in outputs:
@@ -155,12 +152,26 @@ def sum_counts(outputs: Iterable[CountedOutput]) -> dict[str, Counts]:
     return counts
 
 
-def count_datasets(recipe: Recipe, outputs: Iterable[CountedOutput]) -> dict[str, DatasetCounts]:
-    """Count the records of each family that has a finished output. A placeholder source is no dataset."""
-    counts, datasets = sum_counts(outputs), find_datasets(job_assets(recipe))
-    if has_placeholder(recipe):
+def count_datasets(project: Project, statuses: Iterable[StageStatus]) -> dict[str, DatasetCounts]:
+    """Count the records of each family that has a finished output. A placeholder source is no dataset.
+
+    As in the web UI, the latest output of an earlier recipe stands in for an output that is not finished.
+    """
+    datasets = find_datasets(job_assets(project.recipe))
+    if has_placeholder(project.recipe):
         datasets.pop(BASE_FAMILY, None)
-    return {family: found for family, one in datasets.items() if (found := one.count(counts))}
+    keys = {stage.key for one in datasets.values() for stage in one.stages}
+    own = [one for one in statuses if one.asset in keys]
+    counts = sum_counts(_use_latest_counts(project, one) for one in own)
+    unfinished = {one.asset for one in own if one.counts is None}
+    return {family: found for family, one in datasets.items() if (found := one.count(counts, unfinished))}
+
+
+def _use_latest_counts(project: Project, status: StageStatus) -> StageStatus:
+    """Give the status of an unfinished output the counts of the latest output that is stored in its place."""
+    folders = (status.folder, status.earlier) if status.counts is None else ()
+    manifest = next(filter(None, (project.find_manifest(one) for one in folders if one)), None)
+    return replace(status, counts=manifest.counts) if manifest else status
 
 
 def subtract_restored(tally: Tally) -> tuple[int, int]:

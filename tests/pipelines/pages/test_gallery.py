@@ -6,6 +6,7 @@ import re
 import shutil
 import threading
 import zipfile
+from dataclasses import asdict
 from pathlib import Path
 
 import av
@@ -338,6 +339,18 @@ def test_typing_during_a_save_is_neither_lost_nor_a_conflict(user, project, monk
     may_answer.set()
     sees(user.browser, ["Saved to the home's recipe"])
     assert not user.ask("limits.inert")
+
+
+def test_all_surfaces_keep_the_latest_counts_after_a_change_of_settings(project, capsys):
+    before = project.datasets()
+    assert (before["t2i"]["kept"], before["t2i"]["rejected"], before["t2i"]["is_built"]) == (10, 2, True)
+    with visit(project.home) as visitor:
+        visitor.post("/thresholds/t2i/filtered", data={"min_side": 30}, follow_redirects=False)
+        shown = {family: asdict(one) for family, one in visitor.site.home.look().dataset_counts.items()}
+    assert shown == nextscale.Project(home=project.home).datasets()
+    assert shown == before | {"t2i": before["t2i"] | {"is_built": False}}
+    app(["status", "--home", project.home], standalone_mode=False)
+    assert "dataset t2i (t2i/captioned, not up to date): 10 kept, 2 rejected" in capsys.readouterr().out
 
 
 def test_an_open_record_leads_to_its_page_in_any_order(project, monkeypatch):
