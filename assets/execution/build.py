@@ -14,7 +14,7 @@ from dataclasses import replace
 from functools import partial
 from itertools import dropwhile
 from pathlib import Path
-from typing import Any
+from typing import Any, cast
 
 import dagster as dg
 
@@ -161,7 +161,7 @@ def _build_asset(asset: JobAsset, assets: Mapping[str, JobAsset], project: Proje
             for check in asset.checks
         ]
         + old_check_specs(asset.key, names.key(asset.key)),
-        config_schema=settings.config_type.fields if settings else None,
+        config_schema=cast("dg.Shape", settings.config_type).fields if settings else None,
         pool=names.pool(pool_of(asset)),
     )
     def compute(
