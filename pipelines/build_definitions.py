@@ -10,7 +10,7 @@ from nextscale.pipelines.automation import Load, discovery, nightly, packing
 from nextscale.pipelines.bring_up_to_date import bring_up_to_date
 from nextscale.pipelines.compare_packers import compare_packers
 from nextscale.pipelines.jobs import asset_jobs
-from nextscale.pipelines.staleness_sensor import build_staleness_sensor
+from nextscale.pipelines.staleness_sensor import build_staleness_sensor, name_current_model
 
 
 def build_definitions(load: Load) -> dg.Definitions:
@@ -26,7 +26,7 @@ def build_definitions(load: Load) -> dg.Definitions:
     names, update = project.namespace, bring_up_to_date(project)
     return dg.Definitions(
         assets=build_assets(project),
-        asset_checks=[build_staleness_checks(project, load)],
+        asset_checks=[build_staleness_checks(project, load, name_current_model)],
         jobs=[*asset_jobs(project), update, compare_packers(project)],
         sensors=[discovery(load, names), packing(load, update, names), build_staleness_sensor(load, names)],
         schedules=[nightly(load, update, names, project.recipe.nightly)],

@@ -7,20 +7,28 @@ compare a hash of the recipe and of Dagster's latest events with the hash from t
 from __future__ import annotations
 
 import time
+from contextlib import suppress
 from pathlib import Path
 
 import dagster as dg
 from pydantic import BaseModel
 
 from nextscale.assets.home.corrections import hash_applied_corrections
+from nextscale.assets.home.history.stored import stored_outputs
+from nextscale.assets.home.locate import all_places, find_drops
 from nextscale.assets.home.project import Project
 from nextscale.assets.home.reviews import read_decisions
 from nextscale.assets.namespace import Namespace
 from nextscale.assets.planner.staleness_check import UP_TO_DATE, update_staleness_checks
+from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.infra.outputs.manifest import digest
 from nextscale.infra.system.alive import TakenError, show_life
 from nextscale.pipelines.automation import Load
 from nextscale.pipelines.in_op import failing_in_one_line
+from nextscale.pipelines.workspace.home import Workspace
+from nextscale.pipelines.workspace.models import current, labels
+from nextscale.pipelines.workspace.models.resolve import stored_models
 
 NAME = "report_staleness"
 
@@ -43,7 +51,7 @@ class _Inspection(BaseModel):
     """
 
     recipe: str
-    """A hash of the recipe, with the home's takedowns, corrections and review decisions."""
+    """A hash of the recipe, with the home's takedowns, corrections, reviews and choice of a model."""
     history: str
     """A hash that changes with every materialisation, and with the status of any run."""
     ended: float
@@ -77,16 +85,30 @@ def build_staleness_sensor(load: Load, namespace: Namespace) -> dg.SensorDefinit
     return report_staleness
 
 
+def name_current_model(project: Project, instance: dg.DagsterInstance) -> str | None:
+    """Return the name of the current model, or None if there is none or if its labels are damaged."""
+    with suppress(UserError):
+        # A workspace would open the home's own Dagster instance, which may not be this one.
+        places = all_places(project, find_drops(project, instance))
+        checkpoints = stored_outputs(project, places, ["checkpoints"])
+        if model := current.find_current_model(
+            stored_models(Workspace(project.home, project.recipe), checkpoints)
+        ):
+            return model.title
+    return None
+
+
 def _inspect_if_due(project: Project, instance: dg.DagsterInstance) -> _Inspection:
     """Update the checks unless the last inspection is current, and return the latest inspection."""
     notes, key = instance.daemon_cursor_storage, f"nextscale/{project.namespace.name(NAME)}"
     changes = hash_applied_corrections(project.home), read_decisions(project.home)
-    recipe = digest([project.recipe.model_dump_json(), *changes])
+    names = [storage.find_bytes(storage.join(project.home, one)) for one in (current.FILE, labels.FILE)]
+    recipe = digest([project.recipe.model_dump_json(), *changes, repr(names)])
     history, stored = _hash_history(instance), notes.get_cursor_values({key}).get(key)
     if stored and (last := _Inspection.model_validate_json(stored)).is_current(recipe, history):
         return last
     start = time.monotonic()
-    warned = update_staleness_checks(project, instance)
+    warned = update_staleness_checks(project, instance, name_current_model(project, instance))
     inspection = _Inspection(
         recipe=recipe,
         history=history,

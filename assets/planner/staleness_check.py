@@ -46,13 +46,18 @@ class _Result(NamedTuple):
     description: str
     """The asset's state and the reason for it, such as `stale: t2i/filtered is stale`."""
     metadata: dict[str, str]
-    """The asset's `state`, and the number of its `partitions` in each state."""
+    """The asset's `state`, the number of its `partitions` in each state, and a training's `current model`."""
 
 
-def build_staleness_checks(project: Project, load: Callable[[], Project]) -> dg.AssetChecksDefinition:
+def build_staleness_checks(
+    project: Project,
+    load: Callable[[], Project],
+    name_model: Callable[[Project, dg.DagsterInstance], str | None],
+) -> dg.AssetChecksDefinition:
     """Build the Dagster definition of the check `up_to_date`, with one step for all assets of a project.
 
     The step gets its project from `load`, because an earlier step of its run may have changed the recipe.
+    `name_model` returns the name of a project's current model.
     """
     names = project.namespace
 
@@ -70,7 +75,8 @@ def build_staleness_checks(project: Project, load: Callable[[], Project]) -> dg.
             context.log.info(f"In a backfill, the sensor {names.name('report_staleness')} sets this check.")
             return
         try:
-            results = _evaluate_assets(load(), context.instance)
+            loaded = load()
+            results = _evaluate_assets(loaded, context.instance, name_model(loaded, context.instance))
         except UserError as error:
             raise dg.Failure(str(error), allow_retries=False) from error
         for key in sorted(context.selected_asset_check_keys & results.keys()):
@@ -84,11 +90,17 @@ def build_staleness_checks(project: Project, load: Callable[[], Project]) -> dg.
     return check
 
 
-def update_staleness_checks(project: Project, instance: dg.DagsterInstance) -> list[str]:
+def update_staleness_checks(
+    project: Project, instance: dg.DagsterInstance, model: str | None = None
+) -> list[str]:
     """Record the current result of each asset's check `up_to_date` in Dagster, unless Dagster already has it.
 
     The sources are not listed, so changed files count from the next discovery. An asset that was never built
     gets no first result, because Dagster shows that state itself.
+
+    Args:
+        model: the name of the current model, which the result of each training shows. A training's latest
+            materialisation may be that of a trial.
 
     Returns:
         Dagster's keys of the assets that are stale or have failed, upstream first.
@@ -104,7 +116,7 @@ def update_staleness_checks(project: Project, instance: dg.DagsterInstance) -> l
         for record in instance.get_asset_records(keys)
         if (latest := record.asset_entry.last_materialization_record)
     }
-    results = _evaluate_assets(project, instance)
+    results = _evaluate_assets(project, instance, model)
     recorded = instance.event_log_storage.get_latest_asset_check_execution_by_key(list(results))
     warned = []
     for key, result in results.items():
@@ -126,14 +138,18 @@ def update_staleness_checks(project: Project, instance: dg.DagsterInstance) -> l
     return warned
 
 
-def _evaluate_assets(project: Project, instance: dg.DagsterInstance) -> dict[dg.AssetCheckKey, _Result]:
+def _evaluate_assets(
+    project: Project, instance: dg.DagsterInstance, model: str | None
+) -> dict[dg.AssetCheckKey, _Result]:
     """Return the result of the check for every asset of a project, upstream first."""
     records = _open_records(project, instance)
     statuses: dict[str, list[StageStatus]] = {asset.key: [] for asset in job_assets(project.recipe)}
     for status in all_statuses(project, records, drops_of_home(project, records.drops())):
         statuses[status.asset].append(status)
     return {
-        dg.AssetCheckKey(project.namespace.key(key), UP_TO_DATE): _evaluate_asset(some)
+        dg.AssetCheckKey(project.namespace.key(key), UP_TO_DATE): _evaluate_asset(
+            some, model if key.startswith("training/") else None
+        )
         for key, some in statuses.items()
     }
 
@@ -146,10 +162,10 @@ def _open_records(project: Project, instance: dg.DagsterInstance) -> Records:
     return (read_records(project) if is_own else None) or InstanceRecords(project, instance)
 
 
-def _evaluate_asset(statuses: Sequence[StageStatus]) -> _Result:
+def _evaluate_asset(statuses: Sequence[StageStatus], model: str | None) -> _Result:
     """Return the result for an asset with these partitions. It passes if a run would reuse all of them."""
     state, why = combine_statuses(statuses)
-    metadata: dict[str, str] = {"state": state}
+    metadata: dict[str, str] = {"state": state} | ({"current model": model} if model else {})
     if len(statuses) > 1:
         counts = Counter(status.state for status in statuses)
         metadata["partitions"] = ", ".join(f"{count:,} {name}" for name, count in sorted(counts.items()))

@@ -42,6 +42,7 @@ from nextscale.pipelines.pages.common.snapshot import SnapshotCache
 from nextscale.pipelines.pages.dagster_link import add_link_back
 from nextscale.pipelines.pages.data.content_search import prepare_search
 from nextscale.pipelines.pages.site import DAGSTER
+from nextscale.pipelines.staleness_sensor import name_current_model
 from nextscale.pipelines.workspace.home import resume, take_turn_to_open
 
 _MODULE = "nextscale.pipelines.code_location"
@@ -101,7 +102,8 @@ def main(port: int) -> None:
 def _show_stale_assets(home: SnapshotCache) -> None:
     """Update Dagster's checks `up_to_date` now, because their sensor starts later than Dagster's UI."""
     with suppress(UserError):  # The sensor's first tick reports the problem.
-        update_staleness_checks(resume(home.uri).project(), home.instance)
+        project = resume(home.uri).project()
+        update_staleness_checks(project, home.instance, name_current_model(project, home.instance))
 
 
 def _load_search(home: SnapshotCache) -> None:

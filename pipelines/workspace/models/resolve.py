@@ -27,6 +27,7 @@ from nextscale.jobs.generate.serve.settings import Trained
 from nextscale.pipelines.workspace.models.labels import find_named_run
 
 if TYPE_CHECKING:
+    from nextscale.assets.home.history.stored import StoredOutput
     from nextscale.pipelines.workspace.home import Workspace
     from nextscale.pipelines.workspace.models.stored_model import StoredModel
 
@@ -161,12 +162,17 @@ def _is_in_home(home: str, text: str) -> bool:
     return is_stored_model(home, name) or (step is not None and is_stored_model(home, f"{name}/000000"))
 
 
-def stored_models(workspace: Workspace) -> list[StoredModel]:
-    """Return every model that is stored in a home, oldest first."""
+def stored_models(
+    workspace: Workspace, checkpoints: Sequence[StoredOutput] | None = None
+) -> list[StoredModel]:
+    """Return every model that is stored in a home, oldest first.
+
+    `checkpoints` has the outputs in the home's `checkpoints/`, if the caller has listed them already.
+    """
     # This import is slow: it loads every section of a recipe.
     from nextscale.pipelines.workspace.models.stored_model import StoredModel
 
-    checkpoints = workspace.stored(["checkpoints"])
+    checkpoints = workspace.stored(["checkpoints"]) if checkpoints is None else checkpoints
     trainings = (one for one in checkpoints if one.place.asset.group == "training")
     return sorted((StoredModel(workspace, one, checkpoints) for one in trainings), key=lambda one: one.date)
 
