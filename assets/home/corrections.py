@@ -93,10 +93,10 @@ def find_obstacle(log: Log, action: Action, *, is_redo: bool) -> str | None:
     if is_redo:
         is_withdrawn = any(one.number == action.number for one in log.withdrawn)
         later = _find_later(log, action, _overrules) if is_withdrawn else None
-        return later and f"correction {later.number} would overrule it"
+        return f"correction {later.number} would overrule it" if later else None
     # Actions store whole texts, so a later text would still contain the change that is being undone.
     later = _find_later(log, action, _rewrites) if action.kind == "text" else None
-    return later and f"correction {later.number} has changed the same text again"
+    return f"correction {later.number} has changed the same text again" if later else None
 
 
 def mark_applied(home: str) -> None:

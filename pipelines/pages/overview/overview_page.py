@@ -93,7 +93,9 @@ def _find_current(home: Snapshot) -> dict[str, Any] | None:
     # The Training page reports a damaged file of choices or labels, which must not hide the pipeline.
     with suppress(UserError):
         if model := find_current_model(stored_models(open_for_request(home))):
-            return {"name": model.name, "title": model.title, "steps": model.length}
+            assert model.place.manifest is not None
+            steps = model.place.manifest.metadata.get("steps", 0)
+            return {"name": model.name, "title": model.title, "steps": steps}
     return None
 
 

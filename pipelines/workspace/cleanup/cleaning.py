@@ -16,7 +16,7 @@ from nextscale.pipelines.workspace.cleanup import disk_usage, image_usage
 from nextscale.pipelines.workspace.cleanup.disk_usage import Usage
 from nextscale.pipelines.workspace.cleanup.image_usage import ImageUsage
 from nextscale.pipelines.workspace.home import Workspace
-from nextscale.pipelines.workspace.models.current import find_current_model
+from nextscale.pipelines.workspace.models.current import find_chosen_model
 from nextscale.pipelines.workspace.models.experiments import find_winners
 from nextscale.pipelines.workspace.models.labels import remove_labels
 from nextscale.pipelines.workspace.models.resolve import stored_models
@@ -97,8 +97,8 @@ def plan_cleaning(
     min_used = 1 if compact else MIN_USED
     found, usage = stored_models(workspace), disk_usage.usage_of(workspace.home)
     unwanted = {one.place.folder for one in found} - find_winners(workspace.home, found) if stale else set()
-    if current := find_current_model(found):
-        unwanted.discard(current.place.folder)
+    if chosen := find_chosen_model(found):
+        unwanted.discard(chosen.place.folder)
     unwanted |= {one.place.folder for one in named}
     unwanted -= {one.place.folder for one in found if one.label.pinned}
     folders = disk_usage.find_removable(workspace, usage, found, unwanted, checkpoints)

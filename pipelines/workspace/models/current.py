@@ -45,12 +45,10 @@ def find_current_model(models: Sequence[StoredModel], finished: bool = True) -> 
         UserError: the file with the choice is damaged, or a newer release wrote it.
     """
     models = [one for one in models if one.place.manifest or not finished]
-    if not models:
-        return None
     own = find_recipes_model(models)
     if own and not own.place.manifest:  # `nextscale continue` must find the interrupted training.
         return own
-    return _find_chosen(models, own) or own or find_sweep_winner(models[-1], models)
+    return find_chosen_model(models) or own or (find_sweep_winner(models[-1], models) if models else None)
 
 
 def find_recipes_model(models: Sequence[StoredModel]) -> StoredModel | None:
@@ -87,18 +85,18 @@ def follow_recipe(models: Sequence[StoredModel]) -> None:
 def hold_current_model(models: Sequence[StoredModel]) -> None:
     """Keep the current model from being displaced by the experiment that is about to start."""
     current = find_current_model(models)
-    if current and current is not _find_chosen(models, None):
+    if current and current is not find_chosen_model(models):
         make_current(current, is_users=False)
 
 
-def _find_chosen(models: Sequence[StoredModel], own: StoredModel | None) -> StoredModel | None:
+def find_chosen_model(models: Sequence[StoredModel]) -> StoredModel | None:
     """Return the chosen model if it is among `models`, and if the choice still holds."""
-    workspace = models[0].workspace
-    if (choice := _read_choice(workspace.home)) is None:
+    models = [one for one in models if one.place.manifest]
+    if not models or (choice := _read_choice(models[0].workspace.home)) is None:
         return None
-    chosen = next((one for one in models if run_of(one.place.folder) == choice.model), None)
-    if chosen is None or not chosen.place.manifest:
+    if (chosen := next((one for one in models if run_of(one.place.folder) == choice.model), None)) is None:
         return None
+    workspace, own = chosen.workspace, find_recipes_model(models)
     new = _list_finished(chosen).difference(choice.finished)
     is_complete = own is not None and own.stage == workspace.recipe.trainings[-1]
     if own and is_complete and (not choice.is_users or run_of(own.place.folder) in new):

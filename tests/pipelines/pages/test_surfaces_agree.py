@@ -1,4 +1,4 @@
-"""The command line, the Python API, the web UI and Dagster agree on counts, staleness and the current model."""
+"""The command line, the Python API, the web UI and Dagster agree on counts, staleness and the model."""
 
 import json
 import re
