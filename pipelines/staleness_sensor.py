@@ -1,4 +1,4 @@
-"""Define the Dagster sensor `report_staleness`, which keeps each asset's check `up_to_date` current.
+"""Define the Dagster sensor `report_staleness`, which updates each asset's check `up_to_date`.
 
 Finding the state of every output takes seconds in a home with thousands of drops. Most ticks therefore only
 compare a hash of the recipe and of Dagster's latest events with the hash from the last inspection.
@@ -35,7 +35,7 @@ NAME = "report_staleness"
 TICK_SECONDS = 10
 
 TRUSTED_SECONDS = 600
-"""The time after which the home is inspected without any sign of a change, such as for a deleted output."""
+"""The time after which the home is inspected even if no hash has changed, to notice deleted outputs."""
 
 PAUSE_FACTOR = 10
 """The minimum pause after an inspection, in multiples of its duration. A changed recipe ends the pause.
@@ -88,7 +88,7 @@ def build_staleness_sensor(load: Load, namespace: Namespace) -> dg.SensorDefinit
 def name_current_model(project: Project, instance: dg.DagsterInstance) -> str | None:
     """Return the name of the current model, or None if there is none or if its labels are damaged."""
     with suppress(UserError):
-        # A workspace would open the home's own Dagster instance, which may not be this one.
+        # A workspace would open the home's own Dagster instance, but the caller's may be another.
         places = all_places(project, find_drops(project, instance))
         checkpoints = stored_outputs(project, places, ["checkpoints"])
         if model := current.find_current_model(
@@ -99,7 +99,7 @@ def name_current_model(project: Project, instance: dg.DagsterInstance) -> str | 
 
 
 def _inspect_if_due(project: Project, instance: dg.DagsterInstance) -> _Inspection:
-    """Update the checks unless the last inspection is current, and return the latest inspection."""
+    """Update the checks unless the last inspection still holds, and return the latest inspection."""
     notes, key = instance.daemon_cursor_storage, f"nextscale/{project.namespace.name(NAME)}"
     changes = hash_applied_corrections(project.home), read_decisions(project.home)
     names = [storage.find_bytes(storage.join(project.home, one)) for one in (current.FILE, labels.FILE)]

@@ -18,11 +18,12 @@ def list_assets_to_build(
 ) -> list[str]:
     """Return the keys of the assets that `nextscale run --select SELECTION` would build, upstream first.
 
-    The sources count as they were last listed. A finished output is reused even if it is not checked yet.
+    Source files are not listed again, so their changes count from the next listing. A finished output
+    needs no build, even if its checks have yet to run.
 
     Args:
         selection: the selected assets, to which their inputs are added. Default: all assets.
-        changed: assets that the action makes stale before it runs, in a way that the recipe does not show.
+        changed: further assets that the action will make stale, for example by applying corrections.
         recipe: the recipe whose assets are selected, if the action adds assets. Default: the workspace's.
     """
     project = workspace.project()

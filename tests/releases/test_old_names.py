@@ -224,7 +224,7 @@ print(old.find_exported.__module__, draft.__module__)"""
     done = python(code, "/", setup=LIBRARIES)
     assert done.stdout.split() == [
         "nextscale.jobs.common.models.resolve",
-        "nextscale.pipelines.workspace.drafting",
+        "nextscale.pipelines.workspace.recipes.drafting",
     ]
     assert "exported.find_exported is deprecated: use nextscale.jobs.common.models.resolve" in done.stderr
 

@@ -34,12 +34,12 @@ class DatasetCounts:
     is_built: bool
     """Whether those assets are built for the current settings and corrections.
 
-    Otherwise the counts are those of the latest outputs, and end at the last stage that has any.
+    Otherwise the counts are those of the latest outputs, up to the last stage that has an output.
     """
     total: int
     kept: int
     rejected: int
-    """The number of records that a filter, a correction or a takedown has left out, and that stay out."""
+    """The number of records that a filter, a correction or a takedown has left out, without `restored`."""
     errored: int
     pending: int
     """The number of records that a stage has kept, and that the next stage has not processed yet."""
@@ -70,7 +70,7 @@ class Dataset:
     def assets(self) -> list[JobAsset]:
         """The assets with the final documents. A correcting stage replaces the stage that it corrects.
 
-        A family has two if it has documents of its own source, which come first, and generated documents.
+        A family has two such assets if it has both a source and generated documents. The source's is first.
         """
         return [one for one in reversed(select_final(self.stages)) if one.tokens]
 
@@ -81,10 +81,9 @@ class Dataset:
 
     @cached_property
     def flows(self) -> list[Flow]:
-        """The flows that count the dataset's records.
+        """The dataset's flows, which are the chains of stages that count one kind of record (see `flows.py`).
 
-        If a source's records are first turned into others, such as images into pairs, only the last of the
-        source's flows counts.
+        If curation turns a source's records into others, such as images into pairs, only the pairs count.
         """
         flows = find_flows(self.stages)
         return flows[max(0, sum(one.origin == "source" for one in flows) - 1) :]
@@ -168,7 +167,7 @@ def count_datasets(project: Project, statuses: Iterable[StageStatus]) -> dict[st
 
 
 def _use_latest_counts(project: Project, status: StageStatus) -> StageStatus:
-    """Give the status of an unfinished output the counts of the latest output that is stored in its place."""
+    """Give the status of an unfinished output the counts of its partition's most recent finished output."""
     folders = (status.folder, status.earlier) if status.counts is None else ()
     manifest = next(filter(None, (project.find_manifest(one) for one in folders if one)), None)
     return replace(status, counts=manifest.counts) if manifest else status
@@ -177,14 +176,14 @@ def _use_latest_counts(project: Project, status: StageStatus) -> StageStatus:
 def subtract_restored(tally: Tally) -> tuple[int, int]:
     """Return a tally's total, and the number of its rejected records that no correction has kept.
 
-    The pieces of a restored web page were never counted as rejected, so they can raise the total.
+    The pieces of a restored web page were never counted as rejected, so restoring them adds to the total.
     """
     rejected = sum(tally.rejected.values()) - tally.restored
     return tally.total - min(0, rejected), max(0, rejected)
 
 
 def _add_flows(flows: Sequence[tuple[Flow, Tally]]) -> Tally:
-    """Add up a family's flows. A flow that combines the others receives their records, and adds none."""
+    """Add up a family's flows. A flow that mixes the records of the others adds nothing to the total."""
     parts = [tally for flow, tally in flows if flow.origin != "combined"]
     offered = sum(one.kept for one in parts)
     # A combined flow with more records than it was offered is left from earlier data.

@@ -2,6 +2,7 @@
 
 Commands, the Python API and the web UI use the current model if no model is named. By default, it is the last
 trained stage of the home's recipe. A *choice* overrides this default until the recipe trains a new model.
+The user can make a choice, and so does an experiment, to keep the current model in place.
 """
 
 from __future__ import annotations
@@ -27,9 +28,9 @@ class _Choice(BaseModel, extra="forbid"):
     model: str
     """The chosen training, as `<stage>/<fingerprint>`."""
     finished: list[str]
-    """All trainings that had finished at the time. Unlike dates, this list survives a copy of the home."""
+    """All trainings that had finished before the choice. Unlike dates, this list survives a copy."""
     is_users: bool
-    """Whether the user made the choice. Any other choice yields to a model of the recipe's last stage."""
+    """Whether the user has asked for this model. If not, a model of the recipe's last stage overrides it."""
 
 
 def find_current_model(models: Sequence[StoredModel], finished: bool = True) -> StoredModel | None:
@@ -61,7 +62,7 @@ def make_current(model: StoredModel, is_users: bool = True) -> None:
     """Store a finished model as the home's current one. The recipe stays as it is.
 
     Args:
-        is_users: whether the user has asked for this very model, whatever models the recipe has.
+        is_users: whether the model stays current even if the recipe's last stage has a model already.
 
     Raises:
         UserError: the model is a checkpoint or unfinished, or the home is read-only.
@@ -77,7 +78,7 @@ def make_current(model: StoredModel, is_users: bool = True) -> None:
 
 
 def follow_recipe(models: Sequence[StoredModel]) -> None:
-    """Replace the user's choice by the recipe's last finished model, if it has one."""
+    """Make the recipe's last finished model current, in place of any earlier choice."""
     if own := find_recipes_model([one for one in models if one.place.manifest]):
         make_current(own, is_users=False)
 
@@ -98,9 +99,11 @@ def find_chosen_model(models: Sequence[StoredModel]) -> StoredModel | None:
         return None
     workspace, own = chosen.workspace, find_recipes_model(models)
     new = _list_finished(chosen).difference(choice.finished)
+    # A model of the recipe's last stage ends the choice, unless the user chose another in spite of it.
     is_complete = own is not None and own.stage == workspace.recipe.trainings[-1]
     if own and is_complete and (not choice.is_users or run_of(own.place.folder) in new):
         return None
+    # Any other new model ends it too, unless an experiment has trained it.
     return None if new and new - list_experiment_runs(workspace.home) else chosen
 
 
