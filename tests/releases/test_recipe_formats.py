@@ -121,7 +121,8 @@ def test_a_stored_recipe_loads_as_the_same_one(number, tmp_path):
 
 def test_shipped_recipes_state_their_format():
     stated = {path: yaml.safe_load(path.read_text()).get("format") for path in SHIPPED.rglob("*.yaml")}
-    assert stated == {path: {"format-1": 1, "recipes": 3}.get(path.parent.name, 2) for path in stated}
+    earlier = {"format-1": 1, "format-2": 2, "0.1.1": 2}
+    assert stated == {path: earlier.get(path.parent.name, 3) for path in stated}
 
 
 def test_a_recipe_that_shows_no_format_has_the_second_and_is_warned_about_once():
