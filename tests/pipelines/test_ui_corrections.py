@@ -35,7 +35,7 @@ def address(tmp_path):
 
 
 def write_folder(folder):
-    """Write hearts, two images that are no hearts although their captions say so, and one tiny heart."""
+    """Write hearts, two images that are no hearts although their captions say so, and one wide heart."""
     write_hearts(folder)
     grid = Image.new("RGB", (64, 64), "white")
     for at in range(0, 64, 4):
@@ -45,7 +45,7 @@ def write_folder(folder):
     for name, image in {
         "grid": grid,
         "square": square,
-        "tiny": Image.open(folder / "00.png").resize((24, 24)),
+        "wide": Image.open(folder / "00.png").resize((288, 64)),
     }.items():
         image.save(folder / f"{name}.png")
         (folder / f"{name}.txt").write_text("a red heart")
@@ -104,8 +104,8 @@ def test_a_dataset_is_built_corrected_trained_on_and_exported(browser, published
     press("u")
     sees(browser, ["2 corrections not applied yet"])
 
-    browser.get(f"{address}/data/t2i/captioned?reason=small")
-    wait_for_first("tiny.png")
+    browser.get(f"{address}/data/t2i/captioned?reason=aspect")
+    wait_for_first("wide.png")
     press("a", "k")
     sees(browser, ["pending: keep"])
     browser.get(f"{address}/data/t2i/captioned?source=01.png")
@@ -130,7 +130,7 @@ def test_a_dataset_is_built_corrected_trained_on_and_exported(browser, published
     sees(browser, ["Exported to"])
     (table,) = (tmp_path / "home/exports").rglob("metadata.jsonl")
     texts = {row["source"]: row["text"] for row in map(json.loads, table.read_text().splitlines())}
-    assert (texts.keys() & {"grid.png", "square.png", "tiny.png"}, texts["01.png"]) == (
-        {"tiny.png"},
+    assert (texts.keys() & {"grid.png", "square.png", "wide.png"}, texts["01.png"]) == (
+        {"wide.png"},
         "<i>my</i> favourite heart",
     )
