@@ -386,7 +386,7 @@ def test_the_pages_follow_its_training_and_draw_with_it_also_when_it_is_stale(
         visitor = TestClient(create_app(site))
         picture = re.findall(r'src="(/file/[^"]*)"', visitor.get("/training").text)[0].replace("&amp;", "&")
         assert Image.open(io.BytesIO(visitor.get(picture).content)).size == (32, 32)
-        offered = re.findall(r'<option value="(\w+)">', visitor.get("/draw").text)
+        offered = re.findall(r'<option[^>]* value="(\w+)">', visitor.get("/draw").text)
         # The home has the stage `rl` only after the test of GRPO.
         assert offered[offered[0] == "rl" :][:2] == ["pretrain_256", "alignment"]
         assert visitor.post("/v1/images/generations", json={"prompt": "a star"}).json()["size"] == "32x32"
