@@ -47,11 +47,13 @@ class RewardChange:
 
 def describe_variety(manifest: Manifest) -> list[str]:
     """Return a line for each reward that has measured the mean distance between the images of one prompt."""
-    return [
-        f"variety by {name}: {one['before']:.3f} → {one['after']:.3f}, "
-        f"{one['after'] / one['before']:.2f} times as much"
-        for name, one in sorted(manifest.metadata.get("variety", {}).items())
-    ]
+    lines = []
+    for name, one in sorted(manifest.metadata.get("variety", {}).items()):
+        before, after = one["before"], one["after"]
+        # Identical images have a distance of zero or a rounding error, to which a ratio means nothing.
+        ratio = f", {after / before:.2f} times as much" if round(before, 3) else ""
+        lines.append(f"variety by {name}: {before:.3f} → {after:.3f}{ratio}")
+    return lines
 
 
 def read_changes(manifest: Manifest) -> list[RewardChange]:

@@ -135,7 +135,7 @@ def _average_distances(distances: Scores) -> dict[str, dict[str, float]]:
         for name, by_side in distances.items()
     }
     # The interval is left out, because the distances within a prompt are not independent.
-    return {name: {side: one[side] for side in SIDES} for name, one in changes.items() if one.get(BEFORE)}
+    return {name: {side: one[side] for side in SIDES} for name, one in changes.items() if BEFORE in one}
 
 
 def _choose_pairs(spec: JobSpec[CompareSettings]) -> list[Pair]:

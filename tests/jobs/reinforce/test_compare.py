@@ -17,8 +17,9 @@ from tests.jobs.support import LEVEL, KilledError
 from nextscale.assets.checks import Published
 from nextscale.assets.stage_result import StageResult
 from nextscale.assets.train.reinforcement import NOT_WORSE
+from nextscale.assets.train.reward_changes import describe_variety
 from nextscale.infra.job import JobSpec, Resources
-from nextscale.infra.outputs.manifest import UNAVAILABLE, Manifest, read_table
+from nextscale.infra.outputs.manifest import UNAVAILABLE, Counts, Manifest, read_table
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.generate.generator import sample_seeds
@@ -77,6 +78,23 @@ def test_the_interval_is_that_of_a_paired_t_test_without_the_incomplete_pairs() 
     )
     assert (found["pairs"], found["before"]) == (9, pytest.approx(before.mean()))
     assert measure_change(before[:1], after[:1]) == {"pairs": 1}
+
+
+@pytest.mark.parametrize(
+    ("before", "expected"),
+    [(0.4, "0.400 → 0.200, 0.50 times as much"), (0.0, "0.000 → 0.200"), (6e-8, "0.000 → 0.200")],
+)
+def test_variety_has_a_ratio_only_if_the_earlier_images_differed(before, expected):
+    metadata = {"variety": {"colours": {"before": before, "after": 0.2}}}
+    manifest = Manifest(
+        asset=COMPARISON,
+        partition=None,
+        fingerprint="0",
+        files=(),
+        counts=Counts(total=0, kept=0),
+        metadata=metadata,
+    )
+    assert describe_variety(manifest) == [f"variety by colours: {expected}"]
 
 
 def test_both_models_get_the_same_seeds_and_no_rollout_had_them(
