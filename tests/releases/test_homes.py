@@ -11,6 +11,7 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import dagster as dg
+import numpy as np
 import pyarrow.parquet as pq
 import pytest
 from fastapi.testclient import TestClient
@@ -79,13 +80,15 @@ def old(request, open_project):
     return open_project(request.param)
 
 
-def pixels(path):
-    return Image.open(path).tobytes()
+def is_same_image(path, stored):
+    """Compare an image with a release's own. Another kind of CPU may round a few values the other way."""
+    now, then = (np.asarray(Image.open(one), int) for one in (path, stored))
+    return now.shape == then.shape and np.abs(now - then).max() <= 1 and np.mean(now != then) < 0.005
 
 
 def draws_as_then(old, *options):
     old("generate", PROMPT, "-o", "now.png", *options)
-    return pixels("now.png") == pixels("generated.png")
+    return is_same_image("now.png", "generated.png")
 
 
 def raise_version(monkeypatch, module, **fields):
@@ -177,7 +180,8 @@ def test_a_lora_and_a_home_keep_the_commit_of_their_base(open_project, hub, monk
     commit = hub.push(HUB_NAME, Path("exported"))
     hub.push(HUB_NAME, Path("qwen"))  # its owner has replaced it since
     old("generate", PROMPT, "--model", "lora", "-o", "now.png")
-    assert pixels("now.png") == pixels("lora.png") != pixels("generated.png")
+    assert is_same_image("now.png", "lora.png")
+    assert not is_same_image("now.png", "generated.png")
     assert all(one["reused"] for one in old.json("run", *TUNED)["assets"])
     old("export", "--lora", "--home=tuned", "-o", "again")
     config = json.loads(Path("again/adapter_config.json").read_text())
@@ -216,7 +220,7 @@ def test_a_home_of_photos_keeps_its_autoencoder_its_views_and_what_it_forgot(ope
     assert_only_curation_is_outdated(states)
     assert all(one["reused"] for one in old.json("run", *PHOTOS)["assets"])
     old("generate", "roses photo", "--home=photos-home", "-o", "now.png")
-    assert pixels("now.png") == pixels("photo.png")
+    assert is_same_image("now.png", "photo.png")
     old("generate", "roses photo", "--model", "photos-exported", "-o", "exported.png")
     assert Image.open("exported.png").size == (32, 32)
 
@@ -238,7 +242,7 @@ def test_a_home_keeps_its_passes_its_table_its_labels_and_its_queue(open_project
     (model,) = old.json("models", "--home=passes-home")["models"]
     assert (model["name"], model["note"], model["pinned"]) == ("first", "trained with passes", True)
     old("generate", "roses", "--model=first", "--home=passes-home", "-o", "now.png")
-    assert pixels("now.png") == pixels("passes.png")
+    assert is_same_image("now.png", "passes.png")
 
     home = os.path.abspath("passes-home")
     requests = LaunchQueue(home, start=None, is_busy=None).read()
@@ -261,7 +265,7 @@ def test_a_home_of_unified_keeps_its_splits_its_corrections_and_its_layers(open_
     for command in (json.loads(Path(UNIFIED_COMMAND).read_text()), [home]):
         assert [one["asset"] for one in old.json("run", *command)["assets"] if not one["reused"]] == []
     old("generate", "roses photo", home, "-o", "now.png")
-    assert pixels("now.png") == pixels("unified.png")
+    assert is_same_image("now.png", "unified.png")
 
     rejected, reworded = CORRECTIONS
     assert "rejected_by_user" in old("trace", rejected, home)
@@ -295,7 +299,7 @@ def test_a_home_of_pages_keeps_its_corrections_its_takedown_and_its_continued_mo
     assert sorted((one["step"], one["current"]) for one in models) == [(4, False), (6, True)]
     assert "first at step 6; its base model read it once" in old("trace", "3.md", home)
     old("generate", "roses photo", home, "-o", "now.png")
-    assert pixels("now.png") == pixels("web.png")
+    assert is_same_image("now.png", "web.png")
 
     # The purged image returns in a new page, so today's code must apply what the release has stored.
     Path("web/pages/new.md").write_text(f"{make_text(50)}\n\n![](2a.png)")
