@@ -155,7 +155,8 @@ def _parse_number(field: str, text: str) -> float:
     except ValueError:
         number = math.nan
     if not least <= number < 1e9 or (is_whole and not number.is_integer()):
-        raise UserError(f"cannot be {text[:40]!r}", field, f"Give a {'whole ' * is_whole}number from {least}")
+        fix = f"Give a {'whole ' * is_whole}number that is at least {least} and less than 1e9"
+        raise UserError(f"cannot be {text[:40]!r}", field, fix)
     return int(number) if is_whole else number
 
 

@@ -204,6 +204,7 @@ def test_a_chart_gets_the_stored_values_on_each_axis(visitor):
     ("fields", "field", "message"),
     [
         ({"learning_rate": "1e-4, abc"}, "learning_rate", "cannot be 'abc'"),
+        ({"learning_rate": "1e30"}, "learning_rate", "less than 1e9"),
         ({"learning_rate": "0,001"}, "learning_rate", "could be one number or two"),
         ({"steps": "1,500"}, "steps", "could be one number or two"),
         ({"steps": ", ".join(map(str, range(1, 27))), "lora_rank": "0, 4"}, "steps", "make 52 trainings"),
