@@ -62,12 +62,12 @@ def test_pages_of_a_home_with_photos(browser, tmp_path):
             field.clear()
             field.send_keys(text)
 
-        show("/", 656)  # The edits and subject pairs further down show Tux Paint's stamps (GPL-2).
+        show("/", 636)
         wait_on_page(
             browser, lambda: not browser.find_elements("css selector", ".record-rows:empty"), "records"
         )
         save("overview", "Generated after")
-        show("/data/t2i/captioned?source=tulip", 700)
+        show("/data/t2i/captioned?source=tulips", 700)
         save("data", "records")
         for box in browser.find_elements("css selector", ".tile [type=checkbox]")[1:8:3]:
             browser.execute_script("arguments[0].click()", box)
@@ -76,7 +76,7 @@ def test_pages_of_a_home_with_photos(browser, tmp_path):
         fill("min_sharpness", "150")
         save("thresholds", "min_sharpness: 150", "recounted")
         show("/training", 900)
-        click(browser, "pretrain/", "[data-model] a")
+        click(browser, "pretrain_large/", "[data-model] a")
         save("model", "Lineage", "held out")
         show("/draw?model=scenes", 720)
         fill("seed", "1")
@@ -84,11 +84,11 @@ def test_pages_of_a_home_with_photos(browser, tmp_path):
         save("draw", "Finished.")
         show("/start", 800)
         photos = Path(nextscale.Project(home=home).recipe("sources.t2i.uri")[0]["value"])
-        fill("path", f"{photos}/shoes\n")
+        fill("path", f"{photos}/sunflowers\n")
         sees(browser, ["Choose a recipe"])
         wait_on_page(browser, lambda: "Estimating" not in text_of(browser), "the estimates")
-        fill("path", "…/photos/shoes")
+        fill("path", "…/photos/sunflowers")
         screenshot(browser, images_folder(tmp_path) / "page-start.jpg", photos.parent)
         show("/settings", 800)
-        fill("stages.pretrain.steps", "4000")
+        fill("stages.pretrain_large.steps", "4000")
         save("settings", "will run again")
