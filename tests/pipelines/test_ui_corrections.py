@@ -115,6 +115,11 @@ def test_a_dataset_is_built_corrected_trained_on_and_exported(browser, published
     sees(browser, ["pending: new text"])
     click(browser, "Review and apply", "a")
     sees(browser, ["Apply builds t2i/corrected.", "also builds tokens/t2i"])
+    phone = {"width": 390, "height": 1100, "deviceScaleFactor": 1, "mobile": False}
+    browser.execute_cdp_cmd("Emulation.setDeviceMetricsOverride", phone)
+    undo = find("#undo-1").size
+    assert undo["width"] > undo["height"], "the button's label is broken into lines"
+    browser.execute_cdp_cmd("Emulation.clearDeviceMetricsOverride", {})
     foreign = {"Origin": "https://example.com", "Sec-Fetch-Site": "cross-site"}
     for path in ("/corrections/apply", "/corrections/undo/", "/start/inspect", "/dataset/t2i", "/embed"):
         assert httpx.post(f"{address}{path}", headers=foreign).status_code == 403
