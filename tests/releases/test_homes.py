@@ -11,13 +11,13 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 
 import dagster as dg
-import numpy as np
 import pyarrow.parquet as pq
 import pytest
 from fastapi.testclient import TestClient
 from PIL import Image
 from tests.jobs.web_pages import make_text
 from tests.pipelines.pages.test_pages import addresses, visit
+from tests.published import DINOV2, require_model
 from tests.releases.old_homes import (
     CORRECTED_TEXT,
     CORRECTIONS,
@@ -80,15 +80,13 @@ def old(request, open_project):
     return open_project(request.param)
 
 
-def is_same_image(path, stored):
-    """Compare an image with a release's own. Another kind of CPU may round a few values the other way."""
-    now, then = (np.asarray(Image.open(one), int) for one in (path, stored))
-    return now.shape == then.shape and np.abs(now - then).max() <= 1 and np.mean(now != then) < 0.005
+def pixels(path):
+    return Image.open(path).tobytes()
 
 
 def draws_as_then(old, *options):
     old("generate", PROMPT, "-o", "now.png", *options)
-    return is_same_image("now.png", "generated.png")
+    return pixels("now.png") == pixels("generated.png")
 
 
 def raise_version(monkeypatch, module, **fields):
@@ -180,8 +178,7 @@ def test_a_lora_and_a_home_keep_the_commit_of_their_base(open_project, hub, monk
     commit = hub.push(HUB_NAME, Path("exported"))
     hub.push(HUB_NAME, Path("qwen"))  # its owner has replaced it since
     old("generate", PROMPT, "--model", "lora", "-o", "now.png")
-    assert is_same_image("now.png", "lora.png")
-    assert not is_same_image("now.png", "generated.png")
+    assert pixels("now.png") == pixels("lora.png") != pixels("generated.png")
     assert all(one["reused"] for one in old.json("run", *TUNED)["assets"])
     old("export", "--lora", "--home=tuned", "-o", "again")
     config = json.loads(Path("again/adapter_config.json").read_text())
@@ -212,6 +209,8 @@ def assert_only_curation_is_outdated(states):
 
 @pytest.mark.parametrize("release", mark_middle_releases(RELEASES[3:]))
 def test_a_home_of_photos_keeps_its_autoencoder_its_views_and_what_it_forgot(open_project, release):
+    if release == "0.5.0":  # This home's recipe names the encoder, so the preflight checks look for it.
+        require_model(DINOV2)
     old = open_project(release)
     states = {one["asset"]: one["state"] for one in old.json("status", "--home=photos-home")["assets"]}
     if release < "0.5.0":
@@ -220,7 +219,10 @@ def test_a_home_of_photos_keeps_its_autoencoder_its_views_and_what_it_forgot(ope
     assert_only_curation_is_outdated(states)
     assert all(one["reused"] for one in old.json("run", *PHOTOS)["assets"])
     old("generate", "roses photo", "--home=photos-home", "-o", "now.png")
-    assert is_same_image("now.png", "photo.png")
+    expected = [pixels("photo.png")]
+    if release == "0.6.0":  # On an AMD EPYC, this release's own code rounds one value down, from 170 to 169.
+        expected.append(expected[0][:655] + bytes([169]) + expected[0][656:])
+    assert pixels("now.png") in expected
     old("generate", "roses photo", "--model", "photos-exported", "-o", "exported.png")
     assert Image.open("exported.png").size == (32, 32)
 
@@ -242,7 +244,7 @@ def test_a_home_keeps_its_passes_its_table_its_labels_and_its_queue(open_project
     (model,) = old.json("models", "--home=passes-home")["models"]
     assert (model["name"], model["note"], model["pinned"]) == ("first", "trained with passes", True)
     old("generate", "roses", "--model=first", "--home=passes-home", "-o", "now.png")
-    assert is_same_image("now.png", "passes.png")
+    assert pixels("now.png") == pixels("passes.png")
 
     home = os.path.abspath("passes-home")
     requests = LaunchQueue(home, start=None, is_busy=None).read()
@@ -265,7 +267,7 @@ def test_a_home_of_unified_keeps_its_splits_its_corrections_and_its_layers(open_
     for command in (json.loads(Path(UNIFIED_COMMAND).read_text()), [home]):
         assert [one["asset"] for one in old.json("run", *command)["assets"] if not one["reused"]] == []
     old("generate", "roses photo", home, "-o", "now.png")
-    assert is_same_image("now.png", "unified.png")
+    assert pixels("now.png") == pixels("unified.png")
 
     rejected, reworded = CORRECTIONS
     assert "rejected_by_user" in old("trace", rejected, home)
@@ -299,7 +301,7 @@ def test_a_home_of_pages_keeps_its_corrections_its_takedown_and_its_continued_mo
     assert sorted((one["step"], one["current"]) for one in models) == [(4, False), (6, True)]
     assert "first at step 6; its base model read it once" in old("trace", "3.md", home)
     old("generate", "roses photo", home, "-o", "now.png")
-    assert is_same_image("now.png", "web.png")
+    assert pixels("now.png") == pixels("web.png")
 
     # The purged image returns in a new page, so today's code must apply what the release has stored.
     Path("web/pages/new.md").write_text(f"{make_text(50)}\n\n![](2a.png)")
