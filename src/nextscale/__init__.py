@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING
 
 from nextscale import _old_names
 
-__version__ = "0.7.0"
+__version__ = "0.8.0"
 
 # A wheel has the subpackages in this folder; a checkout has them two levels up.
 if not os.path.isdir(os.path.join(__path__[0], "jobs")):

@@ -1,56 +1,34 @@
 """Make the very small project of a release that `test_homes.py` opens: `make record-release` runs this.
 
-The release runs `recipe.yaml`, generates an image, and exports its model if it can. Since 0.2.0, it also
-trains a LoRA on that export as a pinned hub model, and fits `folder` to the images, each in its own home.
-Since 0.3.0, it also runs `photos` with a tiny autoencoder, in a home that has forgotten one image.
-Since 0.4.0, it also trains with passes on a table, labels that model, and leaves a sweep in the home's queue.
-Since 0.5.0, it also runs `unified` on four families, with splits and corrections.
-Since 0.6.0, it also trains on web pages, and continues that model after corrections, a purge and new files.
+In `home`, the release runs `recipe.yaml` and generates an image. In `shared-home`, it trains on photos and
+pages with two workers, while the data changes and the home is cleaned. The archives of earlier releases keep
+the formats that have not changed since, so a new archive needs only a home for each new format.
+
 The project is stored as `<version>.tar.xz` beside this file. Never make an archive again with newer code.
 """
 
-import json
+import lzma
 import os
 import random
+import re
 import shutil
+import sqlite3
 import subprocess
 import sys
 import tarfile
-from collections.abc import Callable
+from contextlib import closing
 from fnmatch import fnmatch
 from pathlib import Path
-from tempfile import TemporaryDirectory
 
-import pyarrow as pa
-import pyarrow.parquet as pq
-import pytest
 import torch
 from autoencoders import save_autoencoder
-from fastapi.testclient import TestClient
-from old_homes import (
-    CORRECTED_TEXT,
-    CORRECTIONS,
-    FITTED,
-    FORGOTTEN_PHOTO,
-    HUB_NAME,
-    PASSES,
-    PHOTOS,
-    PROMPT,
-    QUEUED,
-    TUNED,
-    UNIFIED_COMMAND,
-    WEB,
-)
+from old_homes import CORRECTED_TEXT, PROMPT, SHARED, SHIPPED_FILE, WEIGHTS
 from PIL import Image, ImageDraw
-from stand_in_hub import stand_in_hub
-from tests.jobs.web_pages import make_text, write_files
-from tests.unified_inputs import as_options, name_sources, shrink_captioned_steps, write_unified_inputs
+from tests.jobs.web_pages import make_image, make_text, write_files
 from transformers import Qwen2Config, Qwen2ForCausalLM
 
 from nextscale import Project, __version__
-from nextscale.pipelines.pages.app import create_app, open_site
-from nextscale.pipelines.pages.training.launch_queue import LaunchQueue
-from nextscale.pipelines.workspace.home import resume
+from nextscale.infra.files import storage
 
 HERE = Path(__file__).parent
 COMMAND = str(Path(sys.executable).with_name("nextscale"))
@@ -61,11 +39,12 @@ COLOURS = ("red", "green", "blue", "orange")
 MODIFIED = 1_700_000_000
 """Of all inputs, in whole seconds, which archives keep exactly."""
 
-LARGE = ("*/checkpoints/tokenizer/*/checkpoints", "*/history/runs/*-*.db")
-"""Left out to keep the archives small: the tokenizers' optimizer states, and the logs of single runs."""
+LARGE = ("*/history/runs/*-*.db", "./home/checkpoints/alignment/*/checkpoints")
+"""Left out to keep the archive small: the logs of single runs, and one checkpoint."""
+MAX_BYTES = 5_000_000
 
 
-def write_inputs(vocabulary: int) -> None:
+def write_inputs() -> None:
     """Write 24 captioned images, one of them too small, and a language model of 32 channels."""
     rng = random.Random(0)
     (PROJECT / "images").mkdir(parents=True)
@@ -78,147 +57,105 @@ def write_inputs(vocabulary: int) -> None:
         (PROJECT / f"images/{number:02d}.txt").write_text(f"a {colour} {shape}, number {number}")
     torch.manual_seed(0)
     sizes = {"hidden_size": 32, "intermediate_size": 32, "num_attention_heads": 1, "num_key_value_heads": 1}
-    config = Qwen2Config(vocab_size=vocabulary, num_hidden_layers=1, tie_word_embeddings=True, **sizes)
+    config = Qwen2Config(vocab_size=1088, num_hidden_layers=1, tie_word_embeddings=True, **sizes)
     Qwen2ForCausalLM(config).save_pretrained(PROJECT / "qwen")
     shutil.copy(HERE / "recipe.yaml", PROJECT)
 
 
-def write_photos() -> None:
-    """Write 16 images without captions in two folders, and an autoencoder with random weights."""
-    rng = random.Random(0)
-    for number in range(16):
-        path = PROJECT / "photos" / ("roses" if number % 2 else "tulips") / f"{number:02d}.png"
-        path.parent.mkdir(parents=True, exist_ok=True)
-        Image.frombytes("RGB", (20, 16), rng.randbytes(20 * 16 * 3)).resize((80, 64)).save(path)
-    save_autoencoder(PROJECT / "autoencoder")
-
-
-def write_table() -> None:
-    """Write the photos into a Parquet table, with their folder as their caption."""
-    paths = sorted((PROJECT / "photos").rglob("*.png"))
-    columns = {"jpg": [one.read_bytes() for one in paths], "text": [one.parent.name for one in paths]}
-    (PROJECT / "table").mkdir()
-    pq.write_table(pa.table(columns), PROJECT / "table/photos.parquet")
-
-
-def write_unified() -> list[str]:
-    """Write the data of `unified`, with its photos in three splits, and return the arguments of its run."""
-    folder = PROJECT / "unified"
-    overrides = write_unified_inputs(folder) | shrink_captioned_steps(folder) | name_sources(folder)
-    for path in sorted((folder / "photos").rglob("*.png")):
-        split = {8: "val", 9: "val", 10: "test", 11: "test"}.get(int(path.stem), "train")
-        os.renames(path, folder / "photos" / split / path.parent.name / path.name)
-    rows = [f"{record},{action},{text}\n" for record, (action, text) in CORRECTIONS.items()]
-    (folder / "corrections.csv").write_text("".join(["record,action,text\n", *rows]))
-    options = [one.replace(str(PROJECT), ".") for one in as_options(overrides)]
-    arguments = ["--home=unified-home", "--recipe=unified", *options]
-    (PROJECT / UNIFIED_COMMAND).write_text(json.dumps(arguments, indent=1))
-    return arguments
-
-
-def queue_sweep(home: str) -> None:
-    """Launch a sweep from the web UI, while its queue starts nothing."""
-    with pytest.MonkeyPatch.context() as patch, resume(home).open_instance() as instance:
-        patch.setattr(LaunchQueue, "advance", lambda _: None)
-        with open_site(home, instance) as site:
-            TestClient(create_app(site)).post("/training/launch", data=QUEUED).raise_for_status()
-
-
-def fix_modification_times(folder: Path = PROJECT) -> None:
+def fix_modification_times(folder: Path, seconds: int = MODIFIED) -> None:
     for path in folder.rglob("*"):
-        if path.stat().st_mtime != MODIFIED:  # Setting it again would change the file's ctime.
-            os.utime(path, (MODIFIED, MODIFIED))
+        if path.stat().st_mtime != seconds:  # Setting it again would change the file's ctime.
+            os.utime(path, (seconds, seconds))
 
 
-def write_pages_and_photos(numbers: range) -> None:
-    """Write a photo, and a page with two texts and two images, for each number."""
+def call(*arguments: str) -> None:
+    subprocess.run([COMMAND, *arguments], cwd=PROJECT, check=True)
+
+
+def write_photos(numbers: range) -> None:
     for n in numbers:
+        write_files(
+            PROJECT / "shared/photos", {f"{n:02}.png": make_image(200 + n), f"{n:02}.txt": f"rose {n}"}
+        )
+
+
+def make_shared_home() -> None:
+    """Leave a home with every state of shared images that updates and `clean` can produce."""
+    home, data, photos = SHARED[0], PROJECT / "shared", PROJECT / "shared/photos"
+
+    def update(*arguments: str, modified: int = MODIFIED) -> None:
+        fix_modification_times(data, modified)
+        call("run", *arguments)
+        call("clean", "--yes", home)
+
+    save_autoencoder(PROJECT / "autoencoder")
+    write_photos(range(16))
+    for n in range(4):
         page = f"{make_text(n, 12)}\n\n![]({n}a.png)\n\n{make_text(100 + n, 12)}\n\n![]({n}b.png)\n"
-        write_files(PROJECT / "web/pages", {f"{n}.md": page, f"{n}a.png": n, f"{n}b.png": 100 + n})
-        write_files(PROJECT / "web/photos", {f"roses/{n}.png": 200 + n})
-    fix_modification_times(PROJECT / "web")
+        write_files(data / "pages", {f"{n}.md": page, f"{n}a.png": n, f"{n}b.png": 100 + n})
+    update(*SHARED, "--select=t2i/captioned,web/interleaved")
+    call("forget", "shared/pages/2a.png", "--purge", "--yes", home)
+    call("run", home, "--select=t2i/captioned,web/interleaved")
+    Project(home=PROJECT / "shared-home").correct(
+        [{"record": "1.md#piece=1", "segment": 1, "text": CORRECTED_TEXT}], "web"
+    )
+
+    # One tar keeps an unused photo, and another is rewritten without three of its four photos.
+    for path in (one for n in (3, 5, 6, 7) for one in photos.glob(f"{n:02}.*")):
+        path.unlink()
+    update(home, "--name=first")
+    Project(home=PROJECT / "shared-home").adopt("first", keep_settings=True)
+    call("generate", "rose", "-o", "shared.png", home)
+    call("export", "-o", "shared-exported", home)
+
+    # New file dates, and then a new caption and new photos, make the model stale.
+    update(home, "--select=t2i/captioned", modified=MODIFIED + 1)
+    (photos / "02.txt").write_text("a rose in the rain")
+    write_photos(range(20, 28))
+    update(home, "--select=t2i/captioned", modified=MODIFIED + 1)
 
 
-def make_web_home(call: Callable[..., None]) -> None:
-    """Train on pages and photos, change the data in every way, and continue the model."""
-    home = WEB[0]
-    write_pages_and_photos(range(10))
-    call("run", *WEB, "--name=before")
-    project = Project(home=PROJECT / "web-home")
-    project.correct([{"record": "0.md#piece=1", "action": "reject"}], "web")
-    project.correct([{"record": "1.md#piece=1", "segment": 1, "text": CORRECTED_TEXT}], "web")
-    project.correct([{"record": "roses/0.png", "text": "a corrected rose"}])
-    call("forget", "web/pages/2a.png", "--purge", "--yes", home)
-    write_pages_and_photos(range(10, 12))
-    call("continue", "--steps=2", home)
-    call("run", home)
-    call("generate", "roses photo", "-o", "web.png", home)
-    project = Project(home=PROJECT / "web-home")
-    project.correct([{"record": "roses/1.png", "action": "reject"}], apply=False)
-    project.undo()  # The home keeps this action, so that it can be redone.
-
-
-def main(version: str = __version__, nextscale: str = COMMAND) -> None:
-    # Only 0.1.0 could generate with a language model that has far more ids than its text tokenizer.
-    write_inputs(2176 if version == "0.1.0" else 1088)
-    has_photos = not version.startswith(("0.1.", "0.2."))
-    if has_photos:
-        write_photos()
-    if has_passes := has_photos and not version.startswith("0.3."):
-        write_table()
-    unified = write_unified() if has_passes and not version.startswith("0.4.") else None
-    fix_modification_times()
-
-    def call(*arguments: str) -> None:
-        subprocess.run([nextscale, *arguments], cwd=PROJECT, check=True)
-
+def main() -> None:
+    write_inputs()
+    fix_modification_times(PROJECT)
     call("run", "--recipe", "recipe.yaml", "--home", "home")
     call("generate", PROMPT, "--n", "1", "-o", "generated.png", "--home", "home")
-    if version != "0.1.0":
-        call("export", "-o", "exported", "--home", "home")
-    if not version.startswith("0.1."):
-        with (
-            TemporaryDirectory() as cache,
-            pytest.MonkeyPatch.context() as patch,
-            stand_in_hub(patch, cache) as hub,
-        ):
-            patch.setenv("XDG_CACHE_HOME", cache)
-            hub.push(HUB_NAME, PROJECT / "exported")
-            call("run", *TUNED)
-            call("export", "--lora", "-o", "lora", "--home", "tuned")
-            call("generate", PROMPT, "--model", "lora", "-o", "lora.png")
-        call("run", *FITTED)
-    if has_photos:
-        call("run", *PHOTOS, "--select=t2i/captioned")
-        call("forget", FORGOTTEN_PHOTO, "--yes", "--home=photos-home")
-        call("run", *PHOTOS)
-        call("generate", "roses photo", "-o", "photo.png", "--home=photos-home")
-        call("export", "-o", "photos-exported", "--home=photos-home")
-    if has_passes:
-        call("run", *PASSES)
-        call("label", "first", "--pin", "--home=passes-home")
-        call("generate", "roses", "-o", "passes.png", "--home=passes-home")
-        call("export", "-o", "passes-exported", "--home=passes-home")
-        queue_sweep(str(PROJECT / "passes-home"))
-    if unified:
-        call("run", *unified, "--select=t2i/captioned")
-        call("correct", "unified/corrections.csv", "--apply", "--home=unified-home")
-        call("run", *unified)
-        call("generate", "roses photo", "-o", "unified.png", "--home=unified-home")
-        call("export", "-o", "unified-exported", "--home=unified-home")
-    if unified and not version.startswith("0.5."):
-        make_web_home(call)
-    store(version)
-
-
-def store(version: str) -> None:
-    def if_needed(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
-        return None if any(fnmatch(member.name, pattern) for pattern in LARGE) else member
-
-    with tarfile.open(HERE / f"{version}.tar.xz", "w:xz") as archive:
-        archive.add(PROJECT, ".", filter=if_needed)
+    make_shared_home()
+    remove_previews_from_history()
+    store(HERE / f"{__version__}.tar.xz")
     shutil.rmtree(PROJECT)
 
 
+def remove_previews_from_history() -> None:
+    """Empty the images in Dagster's events, which would take more space than all outputs together."""
+    for file in PROJECT.glob("*/dagster/history/runs/index.db"):
+        with closing(sqlite3.connect(file, isolation_level=None)) as database:
+            database.create_function(
+                "shrink", 1, lambda text: text and re.sub(r";base64,[\w+/=]+", ";base64,", text)
+            )
+            database.executescript(
+                "update event_logs set event = shrink(event);"
+                "update asset_keys set last_materialization = shrink(last_materialization);"
+                "vacuum; pragma wal_checkpoint(truncate)"
+            )
+
+
+def store(file: Path) -> None:
+    """Write the archive. A copy of a shipped model's file is stored as an empty member with its name."""
+    shipped = {storage.sha256(str(one)): one for one in sorted(WEIGHTS.rglob("*.safetensors"), reverse=True)}
+
+    def shrink(member: tarfile.TarInfo) -> tarfile.TarInfo | None:
+        if member.isreg() and (checksum := storage.sha256(str(PROJECT / member.name))) in shipped:
+            member.size = 0
+            member.pax_headers = {SHIPPED_FILE: f"{checksum} {shipped[checksum].relative_to(WEIGHTS)}"}
+        return None if any(fnmatch(member.name, pattern) for pattern in LARGE) else member
+
+    with tarfile.open(file, "x:xz", preset=9 | lzma.PRESET_EXTREME) as archive:
+        archive.add(PROJECT, ".", filter=shrink)
+    if (size := file.stat().st_size) > MAX_BYTES:
+        file.unlink()
+        sys.exit(f"The archive has {size:,} bytes, but only {MAX_BYTES:,} are allowed. See {PROJECT}.")
+
+
 if __name__ == "__main__":
-    main(*sys.argv[1:])
+    main()

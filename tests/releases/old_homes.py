@@ -9,7 +9,7 @@ from pathlib import Path
 
 from nextscale.pipelines.cli.main import app
 
-RELEASES = ("0.1.0", "0.1.1", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0")
+RELEASES = ("0.1.0", "0.1.1", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0")
 RECIPE = ("--recipe", "recipe.yaml")
 PROMPT = "a red circle"
 
@@ -79,6 +79,21 @@ WEB = (
 CORRECTED_TEXT = "A corrected paragraph."
 """The new second text of `1.md` in `web-home`, which has also rejected `0.md` and purged `2.md`."""
 
+SHARED = (
+    "--home=shared-home",
+    *WEB[1:],
+    "--set=share_images=always",
+    "--set=sources.t2i={kind: folder, uri: ./shared/photos, shard_records: 4}",
+    "--set=sources.web.uri=./shared/pages",
+    "--set=stages.pretrain.workers=2",
+    "--set=stages.pretrain.packs_per_step=2",
+    "--set=stages.pretrain.optimizer=adamw",
+)
+
+WEIGHTS = Path(__file__).parents[2] / "model/weights"
+SHIPPED_FILE = "nextscale.shipped"
+"""The header of an empty member that stands for a file in `WEIGHTS`. It has the file's SHA-256 and path."""
+
 
 @cache
 def unpack_release(release, base):
@@ -86,6 +101,11 @@ def unpack_release(release, base):
     with tarfile.open(Path(__file__).with_name(f"{release}.tar.xz")) as archive:
         archive.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
         archive.extractall(base / f"release-{release}")
+        for member in (one for one in archive if SHIPPED_FILE in one.pax_headers):
+            checksum, path = member.pax_headers[SHIPPED_FILE].split()
+            data = (WEIGHTS / path).read_bytes()
+            assert hashlib.sha256(data).hexdigest() == checksum, f"{release} needs the released {path}"
+            (base / f"release-{release}" / member.name).write_bytes(data)
     return base / f"release-{release}"
 
 

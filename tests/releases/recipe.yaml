@@ -1,4 +1,4 @@
-# A very small project that every release can run; `make_home.py` makes its images and its language model.
+# A very small project that each new release runs; `make_home.py` makes its images and its language model.
 name: small
 sources:
   t2i: {kind: folder, uri: ./images, shard_records: 12}
@@ -10,20 +10,8 @@ curation:
   edit:
     synthetic: {per_picture: 0.5}
 levels:
-  tiny: {schedule: [1, 2], cell: 16}
-tokenizer:
-  preset: tiny
-  level: tiny
-  batch_size: 4
-  workers: 1
-  checkpoint_every: 100
-  losses: {perceptual: 0}
-  min_psnr: 0.1
-  min_codebook_use: 0.01
-  semantic: {steps: 4, batch_size: 8, warmup_steps: 1, checkpoint_every: 100, side: 32}
-  pixel: {steps: 4, warmup_steps: 1}
-  joint: {steps: 4, warmup_steps: 1, adversarial_start: 100}
-  decoder: {steps: 4, warmup_steps: 1}
+  tiny: {schedule: [1, 4], cell: 8}
+tokenizer: {pretrained: builtin, level: tiny}
 tokens:
   self_correction: {top_k: 4}
 model: {pretrained: ./qwen, text_tokenizer: builtin}

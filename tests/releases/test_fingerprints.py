@@ -63,8 +63,9 @@ def test_shipped_recipes_keep_the_fingerprints_of_a_release(release, name):
 def test_the_recipes_that_a_home_has_stored_keep_their_fingerprints(tmp_path, release, name):
     """Since 0.5.0, a home stores the text of a shipped recipe, so the shipped file is free to change."""
     with tarfile.open(HERE / f"shipped-{release}.tar.xz") as archive:
-        (tmp_path / "then.yaml").write_bytes(archive.extractfile(f"{name}.yaml").read())
-    path, required = str(tmp_path / "then.yaml"), list_required_settings(name)
+        for member in archive:  # A recipe may choose between others.
+            (tmp_path / member.name).write_bytes(archive.extractfile(member).read())
+    path, required = str(tmp_path / f"{name}.yaml"), list_required_settings(name)
     assert changed(read_recipe(path, required), RECORDED[release][name]) == []
 
 

@@ -29,6 +29,7 @@ from tests.releases.old_homes import (
     PROMPT,
     RECIPE,
     RELEASES,
+    SHARED,
     TUNED,
     UNIFIED_COMMAND,
     WEB,
@@ -57,8 +58,11 @@ LAST = ["training/pretrain", "evaluation/pretrain/fixed_prompts"]
 NOBODY = 65534
 MADE_IN = "/var/tmp/project"
 
-KEPT_IMAGES = {"0.1.0": 23, "0.1.1": 23, "0.2.0": 23, "0.3.0": 15, "0.4.0": 15, "0.5.0": 15, "0.6.0": 15}
+KEPT_IMAGES = dict.fromkeys(RELEASES[:3], 23) | dict.fromkeys(RELEASES[3:], 15)
 """Of the 24 images in each home, one is too small, and from 0.3.0 on the eight squares are `solid`."""
+
+WITH_ALL_HOMES = RELEASES[:7]
+"""The releases whose archives have a home for every format. A later archive has only the new formats."""
 
 UNRECORDED = ("0.1.0", "0.1.1")
 """The releases that kept no record of recipes: their homes are migrated."""
@@ -104,7 +108,7 @@ def test_a_finished_home_opens_and_no_stored_file_changes(old):
     stored, outputs, kept = old.files(), old.status(), KEPT_IMAGES[old.release]
     outdated = {key for key, one in outputs.items() if one["state"] == "outdated"}
     corrected = {"t2i/scored", "t2i/filtered", "t2i/topics", "edit/mixed", "text/filtered"}
-    by_release = {"0.1.0": set(outputs), "0.5.0": {"t2i/scored"}, "0.6.0": set()}
+    by_release = {"0.1.0": set(outputs), "0.5.0": {"t2i/scored"}, "0.6.0": set(), "0.7.0": set()}
     assert outdated == by_release.get(old.release, corrected)
     assert {one["state"] for one in outputs.values()} <= {"outdated", "fresh"}
     (model,) = old.models("pretrain")
@@ -162,6 +166,7 @@ def test_a_finished_home_opens_and_no_stored_file_changes(old):
         ("0.4.0", "trained with passes True 16 photos.parquet (32, 32) {'fresh'}"),
         ("0.5.0", "6 user 2 1 (32, 32)"),
         ("0.6.0", "10; 10; a corrected tulip; reject roses/1.png; (32, 32)"),
+        ("0.7.0", "20; ['t2i', 'web']; first; (32, 32)"),
     ],
 )
 def test_a_program_prints_what_it_printed_with_its_release(open_project, capfd, release, printed):
@@ -171,7 +176,7 @@ def test_a_program_prints_what_it_printed_with_its_release(open_project, capfd, 
     assert capfd.readouterr().out == f"{printed}\n"
 
 
-@pytest.mark.parametrize("release", mark_middle_releases(RELEASES[2:]))
+@pytest.mark.parametrize("release", mark_middle_releases(WITH_ALL_HOMES[2:]))
 def test_a_lora_and_a_home_keep_the_commit_of_their_base(open_project, hub, monkeypatch, tmp_path, release):
     old = open_project(release)
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
@@ -185,7 +190,7 @@ def test_a_lora_and_a_home_keep_the_commit_of_their_base(open_project, hub, monk
     assert (config["base_model_name_or_path"], config["revision"]) == (HUB_NAME, commit)
 
 
-@pytest.mark.parametrize("release", mark_middle_releases(RELEASES[2:]))
+@pytest.mark.parametrize("release", mark_middle_releases(WITH_ALL_HOMES[2:]))
 def test_a_home_keeps_its_fit(open_project, release):
     old = open_project(release)
 
@@ -207,7 +212,7 @@ def assert_only_curation_is_outdated(states):
     assert all(key.startswith("t2i/") for key, state in states.items() if state == "outdated")
 
 
-@pytest.mark.parametrize("release", mark_middle_releases(RELEASES[3:]))
+@pytest.mark.parametrize("release", mark_middle_releases(WITH_ALL_HOMES[3:]))
 def test_a_home_of_photos_keeps_its_autoencoder_its_views_and_what_it_forgot(open_project, release):
     if release == "0.5.0":  # This home's recipe names the encoder, so the preflight checks look for it.
         require_model(DINOV2)
@@ -234,7 +239,7 @@ def test_a_home_of_photos_keeps_its_autoencoder_its_views_and_what_it_forgot(ope
     assert "forgotten" not in old("trace", "tulips/00.png", "--home=photos-home")
 
 
-@pytest.mark.parametrize("release", mark_middle_releases(RELEASES[4:]))
+@pytest.mark.parametrize("release", mark_middle_releases(WITH_ALL_HOMES[4:]))
 def test_a_home_keeps_its_passes_its_table_its_labels_and_its_queue(open_project, release):
     old = open_project(release)
     assets = old.json("status", "--home=passes-home")["assets"]
@@ -256,7 +261,7 @@ def test_a_home_keeps_its_passes_its_table_its_labels_and_its_queue(open_project
     ]
 
 
-@pytest.mark.parametrize("release", mark_middle_releases(RELEASES[5:]))
+@pytest.mark.parametrize("release", mark_middle_releases(WITH_ALL_HOMES[5:]))
 def test_a_home_of_unified_keeps_its_splits_its_corrections_and_its_layers(open_project, release):
     old, home = open_project(release), "--home=unified-home"
     states = {one["asset"]: one["state"] for one in old.json("status", home)["assets"]}
@@ -289,7 +294,7 @@ def test_a_home_of_unified_keeps_its_splits_its_corrections_and_its_layers(open_
     )
 
 
-@pytest.mark.parametrize("release", mark_middle_releases(RELEASES[6:]))
+@pytest.mark.parametrize("release", mark_middle_releases(WITH_ALL_HOMES[6:]))
 def test_a_home_of_pages_keeps_its_corrections_its_takedown_and_its_continued_model(open_project, release):
     old, home = open_project(release), WEB[0]
     status = old.json("status", home)
@@ -311,6 +316,33 @@ def test_a_home_of_pages_keeps_its_corrections_its_takedown_and_its_continued_mo
     texts = {row["source"]: row["texts"] for row in pq.read_table("out/data").to_pylist()}
     assert texts.keys() == {f"{number}.md#piece=1" for number in (1, *range(3, 12))}
     assert CORRECTED_TEXT in texts["1.md#piece=1"]
+
+
+@pytest.mark.parametrize("release", RELEASES[7:])
+def test_a_home_keeps_its_shared_images_its_sharded_checkpoint_and_its_current_model(open_project, release):
+    old, home = open_project(release), SHARED[0]
+    assert all(one["reused"] for one in old.json("run", "--select=t2i/captioned", home)["assets"])
+    old("run", "--select=web/corrected", home)  # The pages got new dates after their last run.
+    old("export-dataset", "--format=parquet", "-o", "out", home)
+    images = {row["source"]: row["image"]["bytes"] for row in pq.read_table("out/data").to_pylist()}
+    assert images == {path.name: path.read_bytes() for path in Path("shared/photos").glob("*.png")}
+    old("export-dataset", "--family=web", "--format=parquet", "-o", "pages", home)
+    texts = {row["source"]: row["texts"] for row in pq.read_table("pages/data").to_pylist()}
+    assert texts.keys() == {f"{number}.md#piece=1" for number in (0, 1, 3)}
+    assert CORRECTED_TEXT in texts["1.md#piece=1"]
+
+    (model,) = old.json("models", home)["models"]
+    assert (model["name"], model["current"], model["checkpoints"]) == ("first", True, [2, 4])
+    assert (
+        json.loads(Path(model["folder"], "checkpoints/step-00000004/rank-00001.json").read_text())["format"]
+        == 3
+    )
+    for options, is_same in ((), True), (("--step=4",), True), (("--step=2",), False):
+        old("generate", "rose", home, "-o", "now.png", *options)
+        assert (pixels("now.png") == pixels("shared.png")) == is_same
+    old("generate", "rose", "--model=shared-exported", "-o", "exported.png")
+    old("continue", "--steps=1", home)
+    assert "continuing from step" in old.said
 
 
 def browse_models(home):

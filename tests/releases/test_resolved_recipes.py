@@ -224,6 +224,15 @@ def test_a_command_gives_the_recipe_of_0_6_the_first_time_and_again(recorded, tm
         shutil.rmtree(home)
 
 
+@pytest.mark.parametrize("name", CASES | CASES_SINCE_0_5)
+def test_a_command_gives_the_recipe_of_0_7_the_first_time_and_again(recorded, tmp_path, name):
+    case, (*_, last) = recorded(name, "0.7.0"), (CASES | CASES_SINCE_0_5)[name]
+    for state in ("before", "after"):
+        home = restore(case[state], tmp_path / case["home"])
+        assert differing_keys(execute(last, home), case["recipe"]) == []
+        shutil.rmtree(home)
+
+
 @pytest.mark.parametrize(
     ("name", "key"),
     [
