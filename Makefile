@@ -39,7 +39,7 @@ PYTEST := PYTHONDONTWRITEBYTECODE= $(BIN)/python -m pytest -q --dist loadfile --
 test: setup  ## run the quick tests, which need no browser and no network; PART=name: only that part, see CONTRIBUTING.md
 	$(PYTEST) --numprocesses 2 -m quick --timeout 900
 
-test-integration: setup  ## run the tests that use Ray, a browser or published models, and other slow ones; takes PART
+test-integration: setup  ## run the tests that use Ray, a browser or published models, and other slow ones; takes PART, and PART=core for those that CI runs
 	$(PYTEST) --numprocesses 2 -m integration --timeout 900
 
 chaos: setup  ## test kills, injected faults and the tutorials; takes PART, and PART=core for those that CI runs

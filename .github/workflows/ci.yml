@@ -12,8 +12,8 @@ permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.event_name }}-${{ github.ref }}
-  cancel-in-progress: true
+  group: ${{ github.event_name }}-${{ github.event_name == 'push' && github.sha || github.ref }}
+  cancel-in-progress: true # a push has a group of its own, so every commit on main is tested
 
 env:
   UV_NO_CACHE: "1" # a cache would double the size of the environment
@@ -27,15 +27,15 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        include: # The job `pythons` takes the place of the step `newest`.
+        include: # The job `pythons` covers the step `newest`, and the integration tests cover `core`.
           - { step: lint }
           - { step: quick }
+          - { step: kill }
           - { step: integration, parts: fine-tuning guide tutorials web-ui api scheduling }
           - { step: integration, parts: commands }
           - { step: integration, parts: workflows assets }
           - { step: integration, parts: workers training reinforcement benchmarks }
           - { step: integration, parts: curation tokens model rest }
-          - { step: core }
     # Debian has Chromium as a package. Ubuntu has it only as a snap, which cannot read the tests' folders.
     container: &debian
       image: debian:bookworm
@@ -98,7 +98,7 @@ jobs:
       - run: make test PYTHON="$(command -v python)"
 
   chaos:
-    if: github.event_name == 'schedule' || github.event_name == 'workflow_dispatch'
+    if: github.event_name != 'pull_request'
     runs-on: ubuntu-24.04
     timeout-minutes: 45
     container: *debian
@@ -126,5 +126,6 @@ jobs:
     steps:
       - *prepare
       - uses: actions/checkout@v5
-      - run: .ci/install
-      - run: make chaos PART=${{ matrix.part }}
+      - run: .ci/run chaos
+        env:
+          PART: ${{ matrix.part }}
