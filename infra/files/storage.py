@@ -25,13 +25,13 @@ from dataclasses import dataclass
 from datetime import datetime
 from functools import cache
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import IO, Any, TypeVar, cast
 
 import fsspec
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import hub_datasets, object_stores
+from nextscale.infra.files.full_disk import DiskFullError, explain_full_disk, find_full_disk, scratch_folder
 from nextscale.infra.files.permissions import explain_denied_writes
 from nextscale.infra.files.remote_file import RemoteFile
 from nextscale.infra.files.walk import BROKEN_LINK, walk
@@ -409,20 +409,21 @@ def temporary_folder(uri: str) -> Iterator[str]:
     """Yield a temporary local folder in which to prepare files that will be stored below `uri`.
 
     If `uri` is local, the folder is created inside it, because many containers have no room for a large model
-    in /tmp. The folder is removed at the end of the block.
+    in /tmp. The folder is removed at the end of the block. A full disk raises `DiskFullError`.
     """
     if is_remote(uri):
-        with TemporaryDirectory(prefix=TEMPORARY_PREFIX) as folder:
+        with scratch_folder(TEMPORARY_PREFIX) as folder:
             yield folder
         return
     # `TemporaryDirectory` ignores the umask, so a colleague could not remove what a killed process leaves.
     path = Path(uri, f"{TEMPORARY_PREFIX}{secrets.token_hex(8)}").absolute()
-    with explain_denied_writes(path):
-        path.mkdir(parents=True)
-    try:
-        yield str(path)
-    finally:
-        shutil.rmtree(path, ignore_errors=True)
+    with explain_full_disk(absolute(uri)):
+        with explain_denied_writes(path):
+            path.mkdir(parents=True)
+        try:
+            yield str(path)
+        finally:
+            shutil.rmtree(path, ignore_errors=True)
 
 
 def clear_unfinished(uri: str) -> None:
@@ -475,8 +476,8 @@ def _guard_hub(uri: str, act: Callable[[str], T]) -> T:
 def _explain_local(uri: str, error: Exception) -> Exception:
     if isinstance(error, FileNotFoundError):
         return UserError("no such file or folder", uri, "Check the path")
-    if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT):
-        return UserError("the disk is full", uri, "Free space or choose another home, then run again")
+    if full := find_full_disk(error, uri):
+        return DiskFullError(full.what, uri, full.fix)
     if isinstance(error, PermissionError):
         return UserError("access denied", _denied_path(uri, error), "Check the file's owner and permissions")
     if isinstance(error, OSError) and error.errno == errno.EROFS:
