@@ -25,12 +25,11 @@ from nextscale.infra.outputs.document import format_id, parse_id
 from nextscale.infra.outputs.manifest import _read_manifests, read_manifest, read_table
 from nextscale.infra.outputs.splits import SPLIT, VALIDATION
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.common.formats.tar_index import mark_damaged
 from nextscale.jobs.common.formats.token_readers import damage_named
 from nextscale.jobs.common.media.images import DecodeError, decode, fit_to
 from nextscale.jobs.curate.corrections.settings import captioned_folders
 from nextscale.jobs.curate.documents import caption_of
-from nextscale.jobs.curate.t2i.tar_offsets import documents_in
+from nextscale.jobs.curate.t2i.tar_offsets import PictureRef, documents_in
 from nextscale.jobs.evaluate.settings import MetricsSettings
 from nextscale.jobs.pack.inputs import _held_out_reasons
 from nextscale.jobs.pack.records import make_salt, shuffle_keys
@@ -50,23 +49,24 @@ class RealImage:
 
     sample_id: str
     caption: str
-    tar: str
-    offset: int
-    bytes: int
-    pixels: int
+    stored: PictureRef
+
+    @property
+    def pixels(self) -> int:
+        """The number of pixels of the stored image."""
+        return self.stored.width * self.stored.height
 
     def load(self, schedule: ScaleSchedule) -> Image.Image:
         """Read and decode the image, and fit it to the schedule's size as in training.
 
         Raises:
-            UserError: the image's tar is damaged.
+            UserError: the image has changed since curation, or cannot be decoded.
         """
         try:
-            image = decode(storage.read_range(self.tar, self.offset, self.bytes), self.pixels)
+            image = decode(self.stored.read(), self.pixels)
         except DecodeError as error:
-            mark_damaged(self.tar)
-            what = f"image {self.sample_id} is damaged ({error.detail})"
-            raise UserError(what, self.tar, "Remove its folder and run again") from error
+            what = f"image {self.sample_id} cannot be decoded ({error.detail})"
+            raise UserError(what, self.stored.tar, "Remove its folder and run again") from error
         return fit_to(image, schedule)
 
 
@@ -155,8 +155,8 @@ def _find(sources: dict[str, str], captioned: Sequence[str], report: Reporter) -
     found = {}
     for number, (folder, tars) in enumerate(by_folder.items(), 1):
         for ref, document in documents_in(folder, set(tars), sorted(set(tars.values()))):
-            id_, pixels = format_id(ref.sample_id), ref.width * ref.height
-            found[id_] = RealImage(id_, caption_of(document), ref.tar, ref.offset, ref.bytes, pixels)
+            id_ = format_id(ref.sample_id)
+            found[id_] = RealImage(id_, caption_of(document), ref)
         for lost in (one for one in tars if format_id(one) not in found):
             what = f"the tar is damaged (it lacks {format_id(lost)})"
             raise UserError(what, storage.join(folder, tars[lost]), "Remove its folder and run again")

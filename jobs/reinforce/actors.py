@@ -21,7 +21,9 @@ from ray.exceptions import GetTimeoutError, ObjectLostError, OutOfMemoryError, R
 from safetensors.torch import load, save
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.files.full_disk import raise_if_disk_full
 from nextscale.infra.launching.local_ray import capacity, ensure_ray
+from nextscale.jobs.common.formats.tar_index import DamagedTarError
 from nextscale.jobs.common.runtime.batch_runner import ON_CPU, Runner
 from nextscale.jobs.reinforce.groups import Drawn, Group, Order, Panel, draw
 from nextscale.jobs.reinforce.policy import Weights, assign, checksums, start_generator, trained
@@ -159,6 +161,7 @@ class _Pool:
 
         Raises:
             _LostError: the request has timed out `timeouts` times, or has failed on too many actors.
+            UserError: the disk is full or a tar is damaged, so another actor would fail too.
         """
         for _ in range(ATTEMPTS):
             number = self._take()
@@ -167,6 +170,9 @@ class _Pool:
                 ray.get(loaded)
                 return request(actor)
             except (RayTaskError, RayActorError, OutOfMemoryError, GetTimeoutError) as error:
+                raise_if_disk_full(error)
+                if isinstance(error, RayTaskError) and isinstance(error.cause, DamagedTarError):
+                    raise error.cause from None
                 why = _describe_failure(error)
                 timeouts -= isinstance(error, GetTimeoutError)
                 ray.kill(actor)

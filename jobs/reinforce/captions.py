@@ -145,6 +145,6 @@ def _locate_images(chosen: dict[str, list[_Candidate]]) -> dict[str, list[RealIm
             raise UserError(
                 f"its tars lack image {name}", candidate.folder, "Remove the folder and run again"
             )
-        return RealImage(name, candidate.caption, ref.tar, ref.offset, ref.bytes, ref.width * ref.height)
+        return RealImage(name, candidate.caption, ref)
 
     return {key: [locate(one) for one in some] for key, some in chosen.items()}

@@ -27,9 +27,11 @@ from torch import Tensor
 
 from nextscale.infra.config.inference import Inference
 from nextscale.infra.errors import UserError
+from nextscale.infra.files.full_disk import raise_if_disk_full
 from nextscale.infra.hardware.out_of_memory import OutOfMemoryError
 from nextscale.infra.plugins.host import Host, PluginError
 from nextscale.jobs.common.charts.style import font
+from nextscale.jobs.common.formats.tar_index import DamagedTarError
 from nextscale.jobs.common.runtime.batch_runner import ON_CPU, Runner
 from nextscale.jobs.common.runtime.decoding import LazyImage
 from nextscale.jobs.common.vlm.answers import EditVerdict, PictureScore
@@ -167,9 +169,10 @@ def _score(judge: Judge, prompt: Prompt, pictures: Pictures) -> list[Score] | No
         return None
     try:
         found = judge(prompt, pictures)
-    except (PluginError, OutOfMemoryError):
+    except (PluginError, OutOfMemoryError, DamagedTarError):
         raise
     except Exception as error:  # a failure on one group must not end the training
+        raise_if_disk_full(error)
         return missing(f"{type(error).__name__}: {error}".partition("\n")[0].rstrip(": ."), len(pictures))
     return [one if abs(one.value) < MOST else _explain_missing(one) for one in found]
 

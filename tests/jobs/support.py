@@ -77,12 +77,12 @@ def publish_transformer(
     return commit(folder, f"training/{stage}", _entries(folder), **{INPUTS: input_hashes(inputs or {})})
 
 
-def publish_captioned(folder: Path, units: dict[str, range], damaged: frozenset[int] = frozenset()) -> str:
-    """Publish a `t2i/captioned` of scenes, by unit; the scenes in `damaged` have truncated pictures."""
+def publish_captioned(folder: Path, units: dict[str, range]) -> str:
+    """Publish a `t2i/captioned` of scenes, by unit."""
     output = Output(str(folder))
     entries = []
     for name, places in units.items():
-        documents = [curated_scene(place, place in damaged) for place in places]
+        documents = [curated_scene(place) for place in places]
         entries.append(output.publish(f"data/{name}.tar", tar_bytes(documents), len(documents)))
     return commit(folder, "t2i/captioned", entries, sum(map(len, units.values())))
 
@@ -93,7 +93,7 @@ def iter_documents(folder: str) -> Iterator[tuple[Document, Media]]:
         yield from iter_unit(folder, path)
 
 
-def curated_scene(place: int, damaged: bool = False) -> tuple[Document, Media]:
+def curated_scene(place: int) -> tuple[Document, Media]:
     """A scene as curation publishes it."""
     sample = make_sample(0, place, 64)
     id_ = sample_id("t2i", [sample.caption.encode(), sample.png])
@@ -103,7 +103,7 @@ def curated_scene(place: int, damaged: bool = False) -> tuple[Document, Media]:
     metadata: dict[str, Any] = {"source": f"scenes#{place}", "topic": "other", "truth": None}
     segments = (TextSegment(text=sample.caption), picture)
     document = Document(sample_id=id_, family="t2i", segments=segments, metadata=metadata)
-    return document, {member: sample.png[:-20] if damaged else sample.png}
+    return document, {member: sample.png}
 
 
 def _entries(folder: Path) -> list[FileEntry]:

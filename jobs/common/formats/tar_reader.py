@@ -1,14 +1,18 @@
 """Read curated documents. `CuratedTar` is the only reader, whether a tar is whole or shared.
 
 With an index, documents need no access to the tar, and an image is fetched only when it is used. A small tar,
-or a tar of an earlier release, has no index and is scanned.
+or a tar of an earlier release, has no index and is scanned. Every image is verified when it is read, against
+the checksum in the index or else in its document.
 """
 
 from __future__ import annotations
 
 import hashlib
+import json
+import tarfile
 import threading
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from functools import cached_property
 from typing import IO, Any, cast
 
@@ -17,6 +21,7 @@ from nextscale.infra.files import storage
 from nextscale.infra.files.checked_tars import END_MARKER, open_checked_tar
 from nextscale.infra.outputs.document import Document, ImageSegment, format_id
 from nextscale.jobs.common.formats.tar_index import (
+    INDEX,
     RESTORE,
     DamagedTarError,
     Member,
@@ -24,6 +29,7 @@ from nextscale.jobs.common.formats.tar_index import (
     find_index,
     mark_damaged,
     unpack_files,
+    with_suffix,
 )
 
 Media = Mapping[str, bytes]
@@ -37,8 +43,8 @@ _MAX_GAP_BYTES = 16 << 10
 class CuratedTar:
     """A tar of an output's manifest. Iterating over it yields each document with its media files.
 
-    Reading raises `DamagedTarError` if a file is missing or has changed. A damaged tar without an index
-    raises `tarfile.TarError` or `ValueError` instead.
+    Reading raises `DamagedTarError` if a file is missing or has changed. In a tar without an index, a
+    damaged header or document raises `tarfile.TarError` or `ValueError` instead.
     """
 
     def __init__(self, folder: str, path: str) -> None:
@@ -54,7 +60,7 @@ class CuratedTar:
 
     @cached_property
     def members(self) -> Sequence[Member]:
-        """The images and documents in order. Without an index, they have no checksums."""
+        """The images and documents in order. Without an index, only the images have checksums."""
         return self.index.members if self.index else list(self._scan(with_images=False))
 
     def __iter__(self) -> Iterator[tuple[Document, Media]]:
@@ -96,8 +102,7 @@ class CuratedTar:
         """
         name = f"{format_id(sample_id)}.json"
         if span and not self.index:
-            files = dict(unpack_files(storage.read_range(self.uri, *span) + END_MARKER))
-            return Document.model_validate_json(files.pop(name)), files
+            return self._read_span(name, *span)
         document = Document.model_validate_json(self.read(self._by_name[name]))
         names = (one.member for one in document.segments if isinstance(one, ImageSegment))
         return document, StoredMedia({one: self._by_name[one] for one in names}, self.read)
@@ -105,7 +110,7 @@ class CuratedTar:
     def read(self, member: Member) -> bytes:
         """Return a member's bytes."""
         if member.content is not None:
-            return member.content
+            return read_stored(member)
         self.require_stored(member)
         try:
             if self._moved or not (self.index and storage.is_remote(self.uri)):
@@ -126,6 +131,17 @@ class CuratedTar:
             what = f"{member.name} has left the dataset, and `nextscale clean --prune-images` has removed it"
             raise UserError(what, self.uri, "Use the home's current data")
         return member.tar
+
+    def _read_span(self, name: str, offset: int, size: int) -> tuple[Document, Media]:
+        """Read the document `name` and its images from a byte range of a tar without an index."""
+        data = read_stored(Member(name, size, b"", self.uri, 0, offset))
+        try:
+            files = dict(unpack_files(data + END_MARKER))
+            document = Document.model_validate_json(text := files.pop(name))
+        except (tarfile.TarError, ValueError, KeyError) as error:
+            raise _report_damage(self.uri, name) from error
+        images = [Member(key, len(image), b"", self.uri, content=image) for key, image in files.items()]
+        return document, {one.name: read_stored(one) for one in _add_checksums(images, text)}
 
     def _read_ahead(self, member: Member) -> bytes:
         """Fetch a member from an object store, and read further ahead the longer reads stay in order."""
@@ -153,6 +169,8 @@ class CuratedTar:
         return {name: one for one in self.members for name in (one.name.rpartition(".")[0], one.name)}
 
     def _scan(self, with_images: bool) -> Iterator[Member]:
+        """Yield the members in order. Images wait for the document behind them, which has their checksums."""
+        images: list[Member] = []
         with (
             storage.open_input(self.uri) as stream,
             open_checked_tar(stream, "r|" if with_images else "r:") as tar,
@@ -161,7 +179,12 @@ class CuratedTar:
                 member = Member(header.name, header.size, b"", self.uri, 0, header.offset_data)
                 if with_images or member.is_document:
                     member = member._replace(content=cast(IO[bytes], tar.extractfile(header)).read())
-                yield member
+                if member.is_document:
+                    yield from (*_add_checksums(images, member.content or b""), member)
+                    images = []
+                else:
+                    images.append(member)
+        yield from images
 
 
 class StoredMedia(Mapping[str, bytes]):
@@ -194,10 +217,22 @@ class StoredImages(Sequence[bytes]):
 
 
 def read_stored(member: Member) -> bytes:
-    """Read a member from its file, or raise `DamagedTarError` if the file is missing or has changed."""
+    """Read a member from its file, or raise `DamagedTarError` if the file is missing or has changed.
+
+    The member's `sha256` may be only the first bytes of the checksum.
+    """
     if member.content is not None:
-        return member.content
+        return _verify(member, member.content) if member.tar else member.content
     return _verify(member, _fetch([member])[member.name])
+
+
+def _add_checksums(images: Sequence[Member], document: bytes) -> Sequence[Member]:
+    """Return the images with the checksums that their JSON document states."""
+    with suppress(ValueError, LookupError, TypeError):  # The reader of an invalid document reports it.
+        segments = json.loads(document)["segments"] if images else ()
+        checksums = {one["member"]: bytes.fromhex(one["sha256"]) for one in segments if "member" in one}
+        return [one._replace(sha256=checksums.get(one.name, b"")) for one in images]
+    return images
 
 
 def _group_neighbours(members: Sequence[Member]) -> list[list[Member]]:
@@ -225,7 +260,19 @@ def _fetch(members: Sequence[Member]) -> dict[str, bytes]:
 
 
 def _verify(member: Member, data: bytes) -> bytes:
-    if member.sha256 and hashlib.sha256(data).digest() != member.sha256:
-        mark_damaged(str(member.tar))
-        raise DamagedTarError(f"the tar is damaged: {member.name} has changed", str(member.tar), RESTORE)
+    if member.sha256 and not hashlib.sha256(data).digest().startswith(member.sha256):
+        raise _report_damage(str(member.tar), member.name)
     return data
+
+
+def _report_damage(uri: str, name: str) -> DamagedTarError:
+    """Mark a tar as damaged, and return the error that names it and its changed member."""
+    mark_damaged(uri)
+    return DamagedTarError(f"the tar is damaged: {name} has changed", uri, _advise(uri))
+
+
+def _advise(uri: str) -> str:
+    """Return how to get a tar's images back. A run restores only those that an index lists."""
+    if uri.split("/")[-2:-1] != ["data"] or storage.exists(with_suffix(uri, INDEX)):
+        return RESTORE
+    return f"Remove the folder {uri.rpartition('/data/')[0]}, then run the recipe again"

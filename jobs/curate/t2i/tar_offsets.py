@@ -7,6 +7,7 @@ cases, `CuratedTar` gives the locations.
 
 from __future__ import annotations
 
+import builtins
 import json
 import tarfile
 from collections import defaultdict
@@ -26,8 +27,8 @@ from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.document import Document, ImageSegment, TextSegment, format_id
 from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.infra.outputs.splits import SPLIT, split_metadata
-from nextscale.jobs.common.formats.tar_index import DAMAGED, INDEX, measure_member, with_suffix
-from nextscale.jobs.common.formats.tar_reader import CuratedTar
+from nextscale.jobs.common.formats.tar_index import DAMAGED, INDEX, Member, measure_member, with_suffix
+from nextscale.jobs.common.formats.tar_reader import CuratedTar, read_stored
 from nextscale.jobs.common.formats.token_readers import damage_named
 from nextscale.jobs.curate.documents import picture_segment
 from nextscale.jobs.curate.faces.blur import FACES
@@ -36,8 +37,11 @@ from nextscale.jobs.curate.t2i.main_subject.columns import CROP
 
 Row = Mapping[str, Any]
 
-_IMAGE = ("sample_id", "format", "unit", "offset", "bytes", "width", "height")
-_DOCUMENT = ("sha256", "text", "source", "topic", "truth")
+_IMAGE = ("sample_id", "format", "unit", "offset", "bytes", "width", "height", "sha256")
+_DOCUMENT = ("text", "source", "topic", "truth")
+
+_CHECKSUM_BYTES = 8
+"""The bytes of an image's SHA-256 that a reference keeps. They reveal damage, and take little memory."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -54,6 +58,13 @@ class PictureRef:
     """The image's height. Curation accepted this size, so it replaces the default pixel limit in decoding."""
     split: str | None = None
     """The `split` of the image's document; see `infra.outputs.splits`."""
+    checksum: int = 0
+    """The first bytes of the image's SHA-256, as a big-endian number. With 0, the image is not verified."""
+
+    def read(self) -> builtins.bytes:
+        """Read the image's bytes, or raise `DamagedTarError` if its tar is missing or has changed."""
+        sha256 = self.checksum.to_bytes(_CHECKSUM_BYTES) if self.checksum else b""
+        return read_stored(Member(self.member, self.bytes, sha256, self.tar, 0, self.offset))
 
 
 def document_of(row: Row) -> Document:
@@ -100,7 +111,14 @@ class ImageGroup(NamedTuple):
 
 
 IMAGE_NUMBERS = np.dtype(
-    [("sample_id", "u8"), ("offset", "i8"), ("bytes", "i8"), ("width", "i4"), ("height", "i4")]
+    [
+        ("sample_id", "u8"),
+        ("offset", "i8"),
+        ("bytes", "i8"),
+        ("width", "i4"),
+        ("height", "i4"),
+        ("checksum", "u8"),
+    ]
 )
 """The numeric fields of a `PictureRef`."""
 
@@ -117,6 +135,7 @@ def group_images(folder: str) -> Iterator[tuple[ImageGroup, npt.NDArray[np.void]
         for groups in storage._concurrently(partial(_group_tar, folder), paths, folder):
             yield from groups.items()
         return
+    rows = _with_checksums(rows)
     keys = [name for name in ("unit", "format", SPLIT) if name in rows.column_names]
     grouped = rows.group_by(keys, use_threads=False).aggregate([(name, "list") for name in names])
     for at, key in enumerate(grouped.select(keys).to_pylist()):
@@ -129,7 +148,7 @@ def _group_tar(folder: str, path: str) -> dict[ImageGroup, npt.NDArray[np.void]]
     found = defaultdict(list)
     for ref, _ in _walk(folder, None, path):
         group = ImageGroup(tuple(ref.member.split(format_id(ref.sample_id))), ref.tar, ref.split)
-        found[group].append((ref.sample_id, ref.offset, ref.bytes, ref.width, ref.height))
+        found[group].append((ref.sample_id, ref.offset, ref.bytes, ref.width, ref.height, ref.checksum))
     return {group: np.array(rows, IMAGE_NUMBERS) for group, rows in found.items()}
 
 
@@ -194,12 +213,20 @@ def _match_tars(folder: str, rows: pa.Table) -> bool:
 
 def _refs(folder: str, rows: pa.Table) -> list[PictureRef]:
     tars = {unit: _tar(folder, unit) for unit in rows["unit"].unique().to_pylist()}
-    columns = zip(
-        *(rows[name].to_pylist() for name in (*_IMAGE, SPLIT) if name in rows.column_names), strict=True
+    rows = _with_checksums(
+        rows if SPLIT in rows.column_names else rows.append_column(SPLIT, pa.nulls(len(rows)))
     )
+    names = ("sample_id", "format", "unit", "offset", "bytes", "width", "height", SPLIT, "checksum")
+    columns = zip(*(rows[name].to_pylist() for name in names), strict=True)
     return [
         PictureRef(id_, f"{format_id(id_)}.0.{kind}", tars[unit], *rest) for id_, kind, unit, *rest in columns
     ]
+
+
+def _with_checksums(rows: pa.Table) -> pa.Table:
+    """Add the column `checksum` to catalogue rows; see `PictureRef.checksum`."""
+    digits = pc.utf8_slice_codeunits(rows["sha256"], 0, 2 * _CHECKSUM_BYTES)
+    return rows.append_column("checksum", pc.binary_join_element_wise("0x", digits, "").cast(pa.uint64()))
 
 
 def _walk_tars(
@@ -224,7 +251,10 @@ def _walk(folder: str, ids: Collection[int] | None, path: str) -> list[tuple[Pic
             for image in (one for one in document.segments if isinstance(one, ImageSegment)):
                 member, split = members[image.member], document.metadata.get(SPLIT)
                 span = tar.require_stored(member), member.offset, member.size
-                ref = PictureRef(document.sample_id, image.member, *span, image.width, image.height, split)
+                checksum = int.from_bytes(member.sha256[:_CHECKSUM_BYTES])
+                ref = PictureRef(
+                    document.sample_id, image.member, *span, image.width, image.height, split, checksum
+                )
                 found.append((ref, document))
     return found
 

@@ -11,13 +11,13 @@ import io
 from collections.abc import AsyncIterator, Iterable, Sequence
 from dataclasses import replace
 from pathlib import Path
-from tempfile import TemporaryDirectory
 
 import pyarrow as pa
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.files.checked_tars import open_checked_tar
+from nextscale.infra.files.full_disk import scratch_folder
 from nextscale.infra.files.storage import FileInfo
 from nextscale.infra.outputs.catalogue import SOURCE_CHANGED, Status, count
 from nextscale.infra.outputs.document import Family, sample_id
@@ -71,7 +71,7 @@ def fetch_shard(
     if pointer and pointer.output == output.uri:
         return pointer.receipt  # An earlier run was killed after it wrote the files, but before the receipt.
     tars = TarWriter(output, unit.name)
-    with TemporaryDirectory(prefix="nextscale-fetch-") as folder:
+    with scratch_folder("nextscale-fetch-") as folder:
         links = read_links(source, shard)
         if isinstance(part_of(source, shard.part), PageSource):
             rows, urls = asyncio.run(
@@ -112,7 +112,8 @@ async def _fetch(
     ledgers = pointer.uris(".parquet") if pointer else []
     before: dict[str, Row] = {row["source"]: row for uri in ledgers for row in read_table(uri).to_pylist()}
     old_tars = tuple(FileInfo(uri, 0, "") for uri in (pointer.uris(".tar") if pointer else []))
-    pictures = iter_pictures(Shard("", old_tars), _ANY_SIZE, None)
+    # `find_mismatch` verifies these images later, and lets the next run download them again.
+    pictures = iter_pictures(Shard("", old_tars), _ANY_SIZE, None, verifies=False)
 
     def known(link: Link) -> Outcome | None:
         """Return a link's outcome if it needs no request, or else None.

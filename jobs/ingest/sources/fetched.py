@@ -6,15 +6,19 @@ original bytes. The JSON comes first, so that images that are not needed are nev
 
 from __future__ import annotations
 
+import hashlib
 import io
 import json
 import tarfile
+from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass
 from typing import Any
 
+from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.files.checked_tars import open_checked_tar
+from nextscale.infra.outputs.manifest import read_table
 from nextscale.jobs.ingest.sources import Record, Selectable
 from nextscale.jobs.ingest.sources.shards import Shard
 from nextscale.jobs.ingest.sources.tabular.values import canonical
@@ -74,10 +78,17 @@ def pictures_tar(members: Mapping[str, bytes]) -> bytes:
     return buffer.getvalue()
 
 
-def iter_pictures(shard: Shard, max_bytes: int, wanted: frozenset[str] | None) -> Iterator[Record]:
-    """Yield the image records in a shard's tars of downloads, restricted to `wanted` if that is given."""
+def iter_pictures(
+    shard: Shard, max_bytes: int, wanted: frozenset[str] | None, verifies: bool = True
+) -> Iterator[Record]:
+    """Yield the image records in a shard's tars of downloads, restricted to `wanted` if that is given.
+
+    Raises:
+        UserError: `verifies` is set, and an image differs from the checksum in its download log.
+    """
     for file in shard.files:
         assert file.uri.endswith(".tar"), f"{file.uri} lists URLs; its images are in <family>/fetched"
+        checksums = _read_checksums(file.uri) if verifies else {}
         with storage.open_input(file.uri) as stream, open_checked_tar(stream) as tar:
             entry: dict[str, Any] = {}
             for member in tar:
@@ -87,9 +98,15 @@ def iter_pictures(shard: Shard, max_bytes: int, wanted: frozenset[str] | None) -
                     entry = json.loads(content.read())
                 elif wanted is None or entry["source"] in wanted:
                     too_large = member.size > max_bytes
+                    data = None if too_large else content.read()
+                    if data and checksums.get(member.name) not in (None, hashlib.sha256(data).hexdigest()):
+                        fix = (
+                            f"Remove the folder {file.uri.rpartition('/data/')[0]}, then run the recipe again"
+                        )
+                        raise UserError(f"the tar is damaged: {member.name} has changed", file.uri, fix)
                     yield Record(
                         entry["source"],
-                        None if too_large else content.read(),
+                        data,
                         entry.get("caption"),
                         entry.get("caption_problem"),
                         group=entry.get("group"),
@@ -98,3 +115,21 @@ def iter_pictures(shard: Shard, max_bytes: int, wanted: frozenset[str] | None) -
                         metadata=canonical(entry.get("metadata", {})),
                         split=entry.get("split"),
                     )
+
+
+def _read_checksums(tar: str) -> dict[str, str]:
+    """Return the hex SHA-256 of a tar's images by member name, from its shard's download log.
+
+    The log of web pages has all images. For other records with several images, the log has only the last.
+    """
+    logs = (tar.rpartition("-")[0] + suffix for suffix in (URL_LEDGER, LEDGER))
+    if (log := next(filter(storage.exists, logs), None)) is None:
+        return {}
+    path, records = "/".join(tar.split("/")[-2:]), defaultdict[str, list[str]](list)
+    for row in read_table(log, ["status", "url", "tar", "member", "sha256"]).to_pylist():
+        if row["status"] == "kept" and row["url"] and row["tar"] == path:
+            records[row["member"]].append(row["sha256"])
+    checksums = {member: own[-1] for member, own in records.items()}
+    for member, own in records.items():  # `picture_members` numbers the images before the last.
+        checksums |= {f"{member.partition('.')[0]}.{number}": one for number, one in enumerate(own[:-1])}
+    return checksums

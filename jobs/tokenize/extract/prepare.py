@@ -13,6 +13,8 @@ from typing import Any, Literal
 import numpy as np
 import numpy.typing as npt
 
+from nextscale.infra.errors import UserError
+from nextscale.infra.files.full_disk import is_disk_full
 from nextscale.infra.outputs.document import Document, ImageSegment, format_id
 from nextscale.jobs.common.formats.curated_tars import Media
 from nextscale.jobs.common.media.images import (
@@ -53,7 +55,12 @@ class Refusal:
         """Build the record of why a document has no tokens, from the exception that the document caused.
 
         The status is `rejected` for a decoding error, and `errored` for any other.
+
+        Raises:
+            Exception: `error` itself, if it reports a full disk, which is not the document's fault.
         """
+        if is_disk_full(error):
+            raise error
         if isinstance(error, DecodeError):
             return cls(sample_id, "rejected", error.reason, error.detail)
         detail = " ".join(f"{type(error).__name__}: {error}".split())[:200]
@@ -89,9 +96,12 @@ def prepare(
     views: Views | None = None,
     reduces: bool = False,
 ) -> Prepared | Refusal:
-    """Decode and resize the images of a document. Any failure is returned as a `Refusal`.
+    """Decode and resize the images of a document. The document's own failure is returned as a `Refusal`.
 
     With `reduces`, a large JPEG is decoded at a reduced size.
+
+    Raises:
+        UserError: an image cannot be read, for example because its tar is damaged.
     """
     images = [segment for segment in document.segments if isinstance(segment, ImageSegment)]
     views = views_of(document, views)
@@ -100,6 +110,8 @@ def prepare(
         return Prepared(document, pictures)
     except MemoryError:
         die()
+    except UserError:
+        raise
     except Exception as error:
         return Refusal.of(document.sample_id, error)
 

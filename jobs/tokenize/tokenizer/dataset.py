@@ -21,10 +21,8 @@ import torch
 from torch import Tensor
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import Document
 from nextscale.infra.outputs.splits import TRAIN, VALIDATION
-from nextscale.jobs.common.formats.tar_index import mark_damaged
 from nextscale.jobs.common.media.images import (
     DecodeError,
     choose_decoded_side,
@@ -113,7 +111,7 @@ class Pictures:
         With `reduces`, a large JPEG is decoded at a reduced size.
 
         Raises:
-            UserError: an image can no longer be decoded.
+            UserError: an image has changed since curation, or cannot be decoded.
         """
         pixels_BHW3 = np.stack([self._pixels(number, batch.schedule, reduces) for number in batch.numbers])
         return self._to_device(torch.from_numpy(pixels_BHW3))
@@ -149,15 +147,12 @@ def _decode_all(wanted: tuple[Sequence[PictureRef], ScaleSchedule]) -> Tensor:
 def _decode(ref: PictureRef, schedule: ScaleSchedule, reduces: bool = False) -> npt.NDArray[np.uint8]:
     side = choose_decoded_side(schedule) if reduces else None
     try:
-        picture = decode_covering(
-            storage.read_range(ref.tar, ref.offset, ref.bytes), side, ref.width * ref.height
-        )
+        picture = decode_covering(ref.read(), side, ref.width * ref.height)
     except DecodeError as error:
-        mark_damaged(ref.tar)
         raise UserError(
             f"a curated image cannot be decoded: {error.reason} ({error.detail})",
             f"{ref.tar}#{ref.member}",
-            "The file changed after curation: curate it again",
+            "Remove its folder and run again",
         ) from error
     return np.asarray(fit_to(picture, schedule))
 

@@ -1,4 +1,4 @@
-"""Hold the references to the curated images of all drops in arrays, which take 36 bytes for each image.
+"""Hold the references to the curated images of all drops in arrays, which take 44 bytes for each image.
 
 Shapes: N images.
 """
@@ -70,6 +70,6 @@ class ImageTable(Sequence[PictureRef]):
     def __getitem__(self, index: int | slice) -> PictureRef | list[PictureRef]:
         if isinstance(index, slice):
             return [self[one] for one in range(len(self))[index]]
-        group, id_, offset, size, width, height = self.rows_N[index].item()
+        group, id_, offset, size, width, height, checksum = self.rows_N[index].item()
         member, tar, split = self._groups[group]
-        return PictureRef(id_, format_id(id_).join(member), tar, offset, size, width, height, split)
+        return PictureRef(id_, format_id(id_).join(member), tar, offset, size, width, height, split, checksum)

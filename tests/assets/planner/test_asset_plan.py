@@ -160,7 +160,7 @@ def test_a_failed_check_stops_its_drop_with_one_line(
     data[at : at + 40] = bytes(40)  # the first picture does not decode any more
     tar.write_bytes(data)
     made: list[str] = []
-    with pytest.raises(UserError, match=r"^t2i/captioned \[t2i-0000\]: check decodable failed: .*\.png does"):
+    with pytest.raises(UserError, match=r"^t2i/captioned \[t2i-0000\]: check decodable failed: .*\.png has"):
         made.extend(result.asset for result in materialize_stale(project, instance, "t2i/*"))
     assert made == [f"t2i/{stage}" for stage in (*STAGES[:-1], *STAGES)]
     found = {(s.asset, s.partition): s.state for s in statuses(project, instance)}

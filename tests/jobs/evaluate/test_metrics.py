@@ -1,7 +1,6 @@
 """The metrics job on scenes, with an untrained model and tiny judges."""
 
 import shutil
-from dataclasses import replace
 from pathlib import Path
 
 import pyarrow as pa
@@ -240,8 +239,12 @@ def test_a_damaged_tar_is_named(home, tmp_path):
     tar = Path(shutil.copytree(spec.inputs["t2i/captioned"][0], tmp_path / "captioned"), "data/0.tar")
     spec.inputs["t2i/captioned"] = [str(tmp_path / "captioned")]
     real = read_split(spec, SilentReporter()).training[0]
-    with pytest.raises(UserError, match=r"0\.tar: image .* is damaged"):
-        replace(real, offset=0).load(image_sets.square_schedule(spec.settings))
+    real.load(schedule := image_sets.square_schedule(spec.settings))
+    data = bytearray(tar.read_bytes())
+    data[real.stored.offset + real.stored.bytes - 1] ^= 1  # The image still decodes.
+    tar.write_bytes(data)
+    with pytest.raises(UserError, match=r"0\.tar: the tar is damaged: .* has changed"):
+        real.load(schedule)
     tar.write_bytes(tar.read_bytes()[:3000])
     with pytest.raises(UserError, match=r"0\.tar: the tar is damaged"):
         measure(spec)

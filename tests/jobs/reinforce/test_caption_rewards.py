@@ -127,6 +127,18 @@ def test_clip_takes_an_encoder_with_a_text_tower(encoders: dict[str, dict[str, s
         open_judge("own", ClipReward(encoder=encoders["dinov2"]), SourceText())
 
 
+def test_a_changed_reference_is_an_error_and_no_missing_reward(
+    encoders: dict[str, dict[str, str]], tmp_path: Path
+) -> None:
+    reward = LikenessReward(encoder=encoders["dinov2"])
+    (prompt,) = prompts_of([publish_drop(tmp_path, {1: "roses"})], reward=reward)
+    assert values(reward, prompt, [noise(1)]) == pytest.approx([1], abs=1e-4)
+    tar = tmp_path / "data/a.tar"
+    tar.write_bytes(tar.read_bytes().replace(b"IEND\xae", b"IEND\x00"))
+    with pytest.raises(UserError, match=r"a\.tar: the tar is damaged"):
+        values(reward, prompt, [noise(1)])
+
+
 def test_an_encoder_replaces_the_default_model_of_clip(encoders: dict[str, dict[str, str]]) -> None:
     reward = ClipReward(encoder=encoders["siglip"])
     assert [one.setting for one in named_models(reward)] == ["encoder.model"]

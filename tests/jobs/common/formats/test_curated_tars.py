@@ -18,6 +18,8 @@ from nextscale.jobs.common.formats.curated_tars import (
     iter_unit,
     tar_bytes,
 )
+from nextscale.jobs.common.formats.tar_index import DamagedTarError, find_damaged, index_files, unpack_files
+from nextscale.jobs.common.formats.tar_reader import CuratedTar, StoredImages
 from nextscale.jobs.common.media.images import MAX_PIXELS, DecodeError
 
 
@@ -52,6 +54,32 @@ def test_the_bytes_are_those_of_earlier_releases_which_wrote_with_webdataset() -
             key = format_id(document.sample_id)
             tar.write({"__key__": key, "json": document.model_dump_json().encode(), **parts})
     assert tar_bytes(pairs) == expected.getvalue()
+
+
+READERS = {
+    "iteration": lambda tar: [dict(media) for _, media in tar],
+    "files": lambda tar: list(tar.iter_files()),
+    "member": lambda tar: tar.read(tar.find(f"{format_id(200)}.0")),
+    "document": lambda tar: dict(tar.read_document(200)[1]),
+    "span": lambda tar: dict(tar.read_document(200, (0, 2048))[1]),
+    "stored": lambda tar: StoredImages(tar.members)[0],
+}
+
+
+@pytest.mark.parametrize("has_index", [False, True])
+@pytest.mark.parametrize("reader", READERS)
+def test_every_way_of_reading_notices_a_changed_image(tmp_path: Path, reader: str, has_index: bool) -> None:
+    publish(tmp_path, {"0": [pair(200), pair(201)]})
+    intact = (file := tmp_path / "data/0.tar").read_bytes()
+    if has_index:
+        index_files(str(file), unpack_files(intact)).publish()
+    assert READERS[reader](CuratedTar(str(tmp_path), "data/0.tar"))
+    file.write_bytes(intact.replace(bytes([200]) * 9, bytes(9), 1))
+    fix = "restores its images" if has_index else f"Remove the folder {tmp_path},"
+    with pytest.raises(DamagedTarError, match=f"{file}: the tar is damaged.*{fix}"):
+        READERS[reader](CuratedTar(str(tmp_path), "data/0.tar"))
+    assert find_damaged({str(file): len(intact)})
+    assert dict(CuratedTar(str(tmp_path), "data/0.tar").read_document(201)[1]) == pair(201)[1]
 
 
 def test_documents_come_back_as_written(tmp_path: Path) -> None:

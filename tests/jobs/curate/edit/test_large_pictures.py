@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import io
 from pathlib import Path
 
@@ -36,7 +37,13 @@ def test_a_mix_shows_it(large: bytes, tmp_path: Path) -> None:
     Image.new("RGB", (64, 64)).save(small, "PNG")
     media = {f"{format_id(1)}.0.png": small.getvalue(), f"{format_id(1)}.1.png": large}
     before, after = (
-        ImageSegment(member=member, width=side, height=side, sha256="0" * 64, loss=side == SIDE)
+        ImageSegment(
+            member=member,
+            width=side,
+            height=side,
+            sha256=hashlib.sha256(media[member]).hexdigest(),
+            loss=side == SIDE,
+        )
         for member, side in zip(media, (64, SIDE), strict=True)
     )
     text = TextSegment(text="Enlarge it", loss=False)

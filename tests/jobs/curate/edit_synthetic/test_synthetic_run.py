@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import hashlib
 import io
 import json
 from collections import Counter
@@ -151,6 +152,9 @@ def spoil(made: tuple[str, Manifest], folder: Path, how: str) -> str:
         buffer = io.BytesIO()
         photo(1, 33, 44).save(buffer, "PNG")
         documents[0] = document, {**media, after: buffer.getvalue()}
+    checksum = {"sha256": hashlib.sha256(documents[0][1][after]).hexdigest()}
+    segments = (*document.segments[:-1], document.segments[-1].model_copy(update=checksum))
+    documents[0] = document.model_copy(update={"segments": segments}), documents[0][1]
     output = Output(str(folder))
     files = [output.publish("data/000000.tar", tar_bytes(documents), len(documents))]
     catalogue = read_catalogue(made[0])

@@ -7,6 +7,7 @@ from pathlib import Path
 import pyarrow.compute as pc
 import pytest
 
+from nextscale.infra.errors import UserError
 from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.manifest import Output
 from nextscale.jobs.curate.catalogue import read_catalogue
@@ -39,6 +40,20 @@ def test_images_and_documents_are_those_in_the_tars(finished, tmp_path, monkeypa
     assert find_documents([folder], lambda document: document) == walked
     assert find_pictures([folder]) == [ref for ref, _ in walked]
     assert bool(opened) == walks
+
+
+@pytest.mark.parametrize("has_offsets", [True, False])
+def test_a_reference_verifies_its_image(finished, tmp_path, has_offsets):
+    folder = shutil.copytree(finished["captioned"], str(tmp_path / "captioned"))
+    if not has_offsets:
+        Output(folder).publish_table(CATALOGUE, read_catalogue(folder).select(["source"]))
+    changed, *others = find_pictures([folder])
+    data = bytearray(Path(changed.tar).read_bytes())
+    data[changed.offset + changed.bytes - 1] ^= 1
+    Path(changed.tar).write_bytes(data)
+    assert all(len(one.read()) == one.bytes for one in others)
+    with pytest.raises(UserError, match=f"{changed.tar}: the tar is damaged: {changed.member}"):
+        changed.read()
 
 
 def test_the_offset_of_a_row_leads_to_its_file(finished, source):

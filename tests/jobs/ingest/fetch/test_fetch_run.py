@@ -15,10 +15,12 @@ from PIL import Image
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
+from nextscale.infra.files.storage import FileInfo
 from nextscale.infra.outputs.manifest import read_manifest, read_table
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.ingest.sources import Record
 from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.fetched import iter_pictures
 from nextscale.jobs.ingest.sources.read import read_pictures
 from nextscale.jobs.ingest.sources.settings import (
     CoyoSource,
@@ -32,7 +34,7 @@ from nextscale.jobs.ingest.sources.settings import (
     UrlListSource,
     WebDatasetSource,
 )
-from nextscale.jobs.ingest.sources.shards import read_shards
+from nextscale.jobs.ingest.sources.shards import Shard, read_shards
 
 RunFetch = Callable[..., str]
 MakeLimits = Callable[..., Fetch]
@@ -200,6 +202,19 @@ def test_an_image_from_a_damaged_tar_of_an_earlier_round_is_refused_and_download
     with pytest.raises(UserError, match="differs from its download"):
         fetch(later, "round-1")
     assert Path(fetch(later, "round-1"), "data", tar.name).read_bytes() == intact
+
+
+def test_a_changed_download_is_named_and_removing_its_folder_downloads_it_anew(
+    source: CoyoSource, fetch: RunFetch, make_picture: Callable[[int], bytes]
+) -> None:
+    tar, image = min(Path(folder := fetch(source)).glob("data/*.tar")), make_picture(0)
+    shard = Shard("", (FileInfo(str(tar), 0, ""),))
+    tar.write_bytes(tar.read_bytes().replace(image, image[:-1] + b"?"))
+    with pytest.raises(UserError, match=f"{tar}: the tar is damaged.*Remove the folder {folder},"):
+        list(iter_pictures(shard, 1 << 30, None))
+    shutil.rmtree(folder)
+    fetch(source)
+    assert next(iter_pictures(shard, 1 << 30, None)).image == image
 
 
 def test_while_the_network_is_away_nothing_is_settled(

@@ -17,7 +17,6 @@ from tests.jobs.tokenize.extract.curated import SETTINGS, document, extract, of_
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.outputs.catalogue import Counts
-from nextscale.infra.outputs.document import format_id
 from nextscale.infra.outputs.manifest import Manifest, Output, read_manifest, read_table
 from nextscale.jobs.common.formats.schemas import (
     TOKENS_SCHEMA,
@@ -25,6 +24,7 @@ from nextscale.jobs.common.formats.schemas import (
     read_provenance,
     read_schedules,
 )
+from nextscale.jobs.common.formats.tar_index import index_files, unpack_files
 from nextscale.jobs.common.formats.token_readers import DocumentReader, read_on
 from nextscale.jobs.common.runtime.attempts import Span
 from nextscale.jobs.tokenize.extract.plan import Plan, iter_span, shortened, tar_units
@@ -255,19 +255,20 @@ def test_a_run_that_was_cut_off_ends_with_the_same_bytes(
     assert (killed / "manifest.parquet").read_bytes() == (folder / "manifest.parquet").read_bytes()
 
 
-def test_a_damaged_picture_has_a_reason_and_the_others_their_tokens(
-    finished: tuple[Path, Manifest], tokenizer: str, tmp_path: Path
+@pytest.mark.usefixtures("ray_session")
+@pytest.mark.parametrize("has_index", [False, True])
+def test_a_changed_image_stops_the_extraction_and_names_its_tar(
+    tokenizer: str, tmp_path: Path, has_index: bool
 ) -> None:
-    curated = publish_captioned(tmp_path / "captioned", UNITS, damaged=frozenset({6}))
-    manifest = extract(curated, tokenizer, tmp_path / "out")
-    assert manifest.counts == Counts(total=14, kept=13, rejected={"checksum": 1})
-    rows = read_table(str(tmp_path / "out/data/catalogue.parquet")).to_pylist()
-    assert len(rows) == len({row["source"] for row in rows}) == 14
-    (rejected,) = [row for row in rows if row["status"] == "rejected"]
-    assert rejected["source"] == f"data/b.tar#{format_id(rejected['sample_id'])}.json"
-    assert {name: data(tmp_path / "out")[f"{name}.parquet"] for name in "ac"} == {
-        name: data(finished[0])[f"{name}.parquet"] for name in "ac"
-    }
+    curated = publish_captioned(tmp_path / "captioned", UNITS)
+    intact = (tar := tmp_path / "captioned/data/b.tar").read_bytes()
+    if has_index:
+        index_files(str(tar), unpack_files(intact)).publish()
+    tar.write_bytes(intact.replace(b"IEND\xae", b"IEND\x00", 1))
+    with pytest.raises(UserError, match=r"b\.tar: the tar is damaged: \w+\.0\.png has changed"):
+        extract(curated, tokenizer, tmp_path / "out")
+    tar.write_bytes(intact)
+    assert extract(curated, tokenizer, tmp_path / "out").counts == Counts(total=14, kept=14)
 
 
 def test_a_picture_may_be_as_large_as_curation_let_it(

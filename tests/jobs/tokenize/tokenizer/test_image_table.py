@@ -15,7 +15,7 @@ from nextscale.model.scales import table14
 def publish(folder, ids, splits):
     columns = {"sample_id": ids, "split": pa.array(splits, pa.string()), "width": 32 + ids % 99}
     same = {"format": "png", "unit": "0", "offset": 512, "bytes": 9, "height": 64}
-    same |= dict.fromkeys(("sha256", "text", "source", "topic", "truth"), "")
+    same |= {"sha256": "f" * 64} | dict.fromkeys(("text", "source", "topic", "truth"), "")
     output = Output(str(folder))
     entry = output.publish_table(
         CATALOGUE, pa.table(columns | {key: [one] * len(ids) for key, one in same.items()})

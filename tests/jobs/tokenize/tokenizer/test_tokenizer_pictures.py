@@ -88,15 +88,15 @@ def test_processes_that_decode_ahead_give_the_same_pictures_and_the_same_error(w
     loaded = pictures.batches([*batches, Batch(SQUARE, [5, len(refs) - 1])], workers=2)
     for batch in batches:
         assert torch.equal(next(loaded), pictures.batch(batch))
-    with pytest.raises(UserError, match="a curated image cannot be decoded: not_an_image") as error:
+    with pytest.raises(UserError, match=f"the tar is damaged: {refs[-1].member}") as error:
         next(loaded)
-    assert error.value.where == f"{refs[-1].tar}#{refs[-1].member}"
+    assert error.value.where == refs[-1].tar
 
 
 def test_a_picture_that_changed_after_curation_is_one_line(write_drop: Any) -> None:
     refs = find_pictures([write_drop(range(50, 54))])
     damage(refs[0])
-    with pytest.raises(UserError, match="cannot be decoded: not_an_image"):
+    with pytest.raises(UserError, match=r"\.tar: the tar is damaged"):
         Pictures(refs).batch(Batch(SQUARE, [0]))
 
 
