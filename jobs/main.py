@@ -13,6 +13,7 @@ import sys
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
+from nextscale.infra.files.full_disk import explain_full_disk
 from nextscale.infra.job import load_job, spec_type
 from nextscale.infra.launching.messages import MessageReporter
 from nextscale.infra.preflight import require_version
@@ -29,7 +30,8 @@ def main(arguments: list[str] | None = None) -> int:
         require_version()
         job = load_job(options.job)
         spec = spec_type(job).model_validate_json(storage.read_bytes(options.spec))
-        job(spec, report)
+        with explain_full_disk(spec.output):
+            job(spec, report)
     except UserError as error:
         report.error(error)
         return 2

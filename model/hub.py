@@ -336,8 +336,10 @@ def _explain_hub_errors(name: str) -> Iterator[None]:
         what = f"{shown} is not a local path, and Hugging Face refused it (HTTP {status})"
         raise UnreachableError(what, "Check the name and your token, or give a local folder") from error
     except Exception as error:  # The HTTP library's errors have no common class.
-        if isinstance(error, OSError) and error.errno:
-            what = f"{repository} cannot be downloaded ({error.strerror})"
+        # The downloader is written in Rust, and gives an error number only as text.
+        of_disk = re.search(r"(?:I/O|IO) [Ee]rror: ([^:(]+) \(os error \d+\)", str(error))
+        if reason := of_disk[1] if of_disk else isinstance(error, OSError) and error.errno and error.strerror:
+            what = f"{repository} cannot be downloaded ({reason})"
             raise UnavailableError(what, f"Check {constants.HF_HUB_CACHE}, or set HF_HOME") from error
         what = f"{shown} is neither a local path nor fully cached, and Hugging Face cannot be reached"
         raise UnreachableError(what, f"Run `{download_command(name)}` with network access") from error

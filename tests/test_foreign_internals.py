@@ -65,6 +65,7 @@ GUARDS = {
         "os._exit": "test_an_edit_during_a_run_is_not_loaded_after_a_crash",
     },
     "infra/preflight.py": {"_private _global_node": "test_a_ray_job_publishes_the_same_bytes_as_in_process"},
+    "infra/files/full_disk.py": {"_base_exc": "test_a_full_disk_and_a_damaged_tar_restart_no_workers"},
     "infra/files/remote_file.py": {"_fetch_range": "test_files_are_listed_and_read_and_a_change_is_noticed"},
     "infra/config/yaml_model.py": {"control_character": "test_hostile_yaml_is_refused_with_its_line"},
     "jobs/compat/pt_checkpoints.py": {"_checkpoint_offset": "test_torch_locates_a_tensor_in_its_file"},

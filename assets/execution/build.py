@@ -79,6 +79,7 @@ from nextscale.assets.stage_result import StageResult
 from nextscale.infra.config.settings import dagster_home
 from nextscale.infra.errors import StoppedError, UserError
 from nextscale.infra.files import storage
+from nextscale.infra.files.full_disk import explain_full_disk
 from nextscale.infra.job import Job, JobSpec, Resources
 from nextscale.infra.launching.launch import submission_id
 from nextscale.infra.launching.on_worker import run_on_worker
@@ -171,7 +172,7 @@ def _build_asset(asset: JobAsset, assets: Mapping[str, JobAsset], project: Proje
             if not context.selected_asset_keys:
                 yield from repeat_checks(asset, project, context)
                 return
-            with project.around_step():
+            with explain_full_disk(project.home), project.around_step():
                 launched, own = apply_launch_hyperparameters(project, context.run.run_config), asset
                 if launched is not project:
                     own = next(one for one in job_assets(launched.recipe) if one.key == asset.key)

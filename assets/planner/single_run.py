@@ -24,6 +24,7 @@ from nextscale.assets.planner.grouping import job_name_for_run
 from nextscale.assets.planner.status import status_of
 from nextscale.assets.stage_result import StageResult
 from nextscale.infra.errors import UserError
+from nextscale.infra.files.full_disk import find_full_disk
 
 
 def execute_run(
@@ -51,7 +52,9 @@ def execute_run(
         failure = error
     yield from _read_run_results(assets, partition, project, instance, run_id)
     if failure is not None:
-        raise _explain(failure, assets, partition, project, instance) from failure
+        if (explained := _explain(failure, assets, partition, project, instance)) is failure:
+            raise failure  # As its own cause, the error would lose the real one.
+        raise explained from failure
 
 
 def refuse_failed_inputs(
@@ -125,6 +128,8 @@ def _explain(
     """Return the error to show for a failed run: the job's own error, a failed check, or else `error`."""
     if isinstance(error.__cause__, UserError):
         return error.__cause__
+    if full := find_full_disk(error, project.home):
+        return full
     if not isinstance(error, dg.DagsterError):
         return error
     locator = Locator(project, current_drops(instance, project.namespace))

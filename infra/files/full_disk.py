@@ -12,10 +12,12 @@ from __future__ import annotations
 import errno
 import os
 import re
+import resource
 import sqlite3
 import tempfile
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import IO
 
 from nextscale.infra.errors import UserError
 
@@ -28,11 +30,10 @@ _NUMBER_IN_TEXT = re.compile(
     r"\[Errno (\d+)\]"  # Python, quoted by `shutil.copytree` or in the traceback of another process
     r"|\(os error (\d+)\)"  # Rust: safetensors, tokenizers and Hugging Face's downloader
 )
+_REASON_AFTER_PATH = re.compile(r'": (\w[\w ]+)')
+"""DuckDB's form, in which the system's message follows the quoted name of the file."""
 _SHORT_WRITE = re.compile(r"\d+ requested and \d+ written")
 """The message of NumPy, which drops the error number."""
-
-_RAY_ERRORS = ("OutOfDiskError",)
-"""The names of Ray's errors for a full disk. Classes are compared by name, because importing Ray is slow."""
 
 
 class DiskFullError(UserError):
@@ -48,15 +49,24 @@ def find_full_disk(error: BaseException, where: str = "", variable: str = "") ->
     """Return a one-line error for the full disk that caused `error`, or None if it has another cause.
 
     Args:
-        error: any error. If it or one of its causes is a `DiskFullError`, that error is returned.
+        error: any error. If a `UserError` in its chain already describes the full disk, that message is kept.
         where: the file or folder that was being written. It is named unless the error names a file itself.
         variable: the environment variable that moves `where` to another disk, such as TMPDIR.
     """
     causes = list(_walk_causes(error))
-    if explained := next((cause for cause in causes if isinstance(cause, DiskFullError)), None):
-        return explained
+    # Ray's wrapper inherits from the class of a task's error, but its message is a traceback.
+    explained = [one for one in causes if isinstance(one, UserError) and _find_library(one) != "ray"]
+    for one in explained:
+        if isinstance(one, DiskFullError):
+            return one
+        # An error can lose its class on the way from another process.
+        if one.what in (_FULL, _FAILING, _TOO_LARGE):
+            return DiskFullError(*one.args)
     for cause in causes:
         if what := _describe_problem(cause):
+            quoting = (one for one in explained if any(os.strerror(n) in one.what for n in _PROBLEMS))
+            if own := next(quoting, None):
+                return DiskFullError(*own.args)
             return _build_error(what, _find_place(cause, where), variable)
     return None
 
@@ -90,6 +100,19 @@ def scratch_folder(prefix: str | None = None) -> Iterator[str]:
         yield folder
 
 
+@contextmanager
+def scratch_file() -> Iterator[IO[bytes]]:
+    """Yield a temporary file in TMPDIR. If a disk fills up during the block, the error names TMPDIR."""
+    with explain_full_disk(tempfile.gettempdir(), "TMPDIR"), tempfile.TemporaryFile() as file:
+        yield file
+
+
+def find_file_size_limit() -> int | None:
+    """Return the bytes to which `ulimit -f` limits this process's files, or None if there is no limit."""
+    limit, _ = resource.getrlimit(resource.RLIMIT_FSIZE)
+    return None if limit == resource.RLIM_INFINITY else limit
+
+
 def _walk_causes(error: BaseException) -> Iterator[BaseException]:
     """Yield an error and all errors behind it, including the errors of Ray's workers and of groups."""
     seen: set[int] = set()  # The causes can form a cycle.
@@ -100,9 +123,11 @@ def _walk_causes(error: BaseException) -> Iterator[BaseException]:
         seen.add(id(one))
         yield one
         # A `UserError` that was merely raised while another error was being handled has its own reason.
-        pending.append(one.__cause__ or (None if isinstance(one, UserError) else one.__context__))
-        attributes = vars(one)
-        pending += [attributes.get(name) for name in ("cause", "_base_exc", "controller_failure")]
+        pending += [None if isinstance(one, UserError) else one.__context__, one.__cause__]
+        attributes = vars(one)  # Ray and yt-dlp keep an error's causes in attributes of their own.
+        pending += info if isinstance(info := attributes.get("exc_info"), tuple) else ()
+        pending += map(attributes.get, ("cause", "controller_failure"))
+        pending.append(getattr(one, "_base_exc", None))
         pending += attributes.get("worker_failures", {}).values()
         if isinstance(one, BaseExceptionGroup):
             pending += one.exceptions
@@ -110,29 +135,34 @@ def _walk_causes(error: BaseException) -> Iterator[BaseException]:
 
 def _describe_problem(error: BaseException) -> str | None:
     """Return the kind of full disk that a single error reports, or None. Its causes are ignored."""
-    library = type(error).__module__.lstrip("_").partition(".")[0]
+    library = _find_library(error)
     if isinstance(error, OSError) and error.errno:
         # FFmpeg's codecs also use these numbers for their buffers, and then name a function, not a file.
-        return None if library == "av" and "/" not in str(error.filename) else _PROBLEMS.get(error.errno)
+        is_of_codec = library == "av" and not os.path.dirname(error.filename or "")
+        return None if is_of_codec else _PROBLEMS.get(error.errno)
     if isinstance(error, sqlite3.Error):
         # SQLite reports the same I/O error for a full disk and a broken one when it writes its log.
         code = getattr(error, "sqlite_errorcode", 0) & 0xFF  # The higher bits only distinguish variants.
-        return {sqlite3.SQLITE_FULL: _FULL, sqlite3.SQLITE_IOERR: _FAILING}.get(code)
+        unknown = _TOO_LARGE if find_file_size_limit() else _FAILING
+        return {sqlite3.SQLITE_FULL: _FULL, sqlite3.SQLITE_IOERR: unknown}.get(code)
     if library == "duckdb":
-        return next((what for number, what in _PROBLEMS.items() if os.strerror(number) in str(error)), None)
-    if library == "ray" and type(error).__name__ in _RAY_ERRORS:
+        reasons = _REASON_AFTER_PATH.findall(str(error))
+        return next((what for number, what in _PROBLEMS.items() if os.strerror(number) in reasons), None)
+    if library == "ray" and type(error).__name__ == "OutOfDiskError":  # Importing Ray would be slow.
         return _FULL
     # Other errors, such as a `UserError` or an HTTP error, may quote a record or another machine's reply.
-    if library not in ("safetensors", "shutil", "ray") and type(error) not in (
-        Exception,
-        RuntimeError,
-        OSError,
-    ):
+    is_generic = type(error) in (Exception, RuntimeError, OSError)
+    if not (is_generic or library in ("safetensors", "shutil", "ray")):
         return None
     if isinstance(error, OSError) and _SHORT_WRITE.fullmatch(str(error)):
-        return _FULL
+        return _TOO_LARGE if find_file_size_limit() else _FULL
     numbers = (int(python or rust) for python, rust in _NUMBER_IN_TEXT.findall(str(error)))
     return next((_PROBLEMS[number] for number in numbers if number in _PROBLEMS), None)
+
+
+def _find_library(error: BaseException) -> str:
+    """Return the name of the top-level package that defines an error's class."""
+    return type(error).__module__.lstrip("_").partition(".")[0]
 
 
 def _find_place(error: BaseException, where: str) -> str:
@@ -141,7 +171,8 @@ def _find_place(error: BaseException, where: str) -> str:
     file = getattr(error, "filename2", None) or getattr(error, "filename", None)
     if isinstance(file, str | os.PathLike) and not (where and str(file).startswith(where)):
         return str(file)
-    return where or "disk"
+    # SQLite's errors name no file. Only Dagster uses SQLite without saying where.
+    return where or ("the home's run history" if isinstance(error, sqlite3.Error) else "disk")
 
 
 def _build_error(what: str, where: str, variable: str) -> DiskFullError:

@@ -25,6 +25,7 @@ from typing import TYPE_CHECKING, Any, Protocol, cast
 
 from nextscale.infra.errors import StoppedError, UserError
 from nextscale.infra.files import storage
+from nextscale.infra.files.full_disk import explain_full_disk
 from nextscale.infra.hardware.freed_memory import release_memory_afterwards
 from nextscale.infra.hardware.gpu_memory import call_and_release_gpu_memory
 from nextscale.infra.hardware.machines import Machine, local_gpus, on_every_node, this_machine, this_node
@@ -78,7 +79,11 @@ class InProcessLauncher:
 
         The memory that the job has used, also on a GPU, is released when it ends.
         """
-        with release_memory_afterwards(), _raise_keyboard_interrupt_on_signals():
+        with (
+            release_memory_afterwards(),
+            _raise_keyboard_interrupt_on_signals(),
+            explain_full_disk(spec.output),
+        ):
             return call_and_release_gpu_memory(load_job(job), spec, report)
 
     def require_ready(self, home: str, needs_gpus: bool) -> None:

@@ -14,6 +14,7 @@ from traceback import walk_tb
 from typing import Literal
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.files.full_disk import DiskFullError, find_file_size_limit
 from nextscale.infra.launching.ray_bytecode import advise_compilation, compile_agent_modules, has_bytecode
 
 _ATTEMPTS = 3
@@ -124,11 +125,22 @@ def _start_with_retries(start: Callable[[], object]) -> None:
             # The node's constructor has failed, so `ray.shutdown` does not know its processes.
             *_, (constructor, _) = walk_tb(error.__traceback__)
             constructor.f_locals["self"].kill_all_processes(check_alive=False, wait=True)
+            _raise_if_file_size_is_limited(error)
             if attempt == _ATTEMPTS:
                 fix = "Run the command again when the machine is less busy; nothing is lost"
                 fix = fix if has_bytecode() else advise_compilation()
                 raise UserError(f"did not start in {_ATTEMPTS} attempts", "Ray", fix) from error
             print("Ray did not start in time; trying again", file=sys.stderr, flush=True)
+
+
+def _raise_if_file_size_is_limited(timeout: Exception) -> None:
+    """Blame a failed start on `ulimit -f`, if that may be too small for the file of Ray's object store."""
+    import psutil
+
+    if (limit := find_file_size_limit()) and limit < psutil.virtual_memory().total:
+        what = f"did not start, and `ulimit -f` allows its object store only {limit / 1e6:,.1f} MB"
+        fix = "Raise the limit to the size of the memory, then run the same command again"
+        raise DiskFullError(what, "Ray", fix) from timeout
 
 
 def own_ray() -> str | None:

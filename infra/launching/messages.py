@@ -17,9 +17,12 @@ from dagster_pipes import (
 )
 
 from nextscale.infra.errors import StoppedError, UserError
+from nextscale.infra.files.full_disk import DiskFullError
 from nextscale.infra.reporter import Reporter
 
 _KINDS = {"progress", "figures", "picture", "log", "error"}
+_ERROR_TYPES = {"stopped": StoppedError, "disk_full": DiskFullError}
+"""The classes that an error keeps on its way to the launcher, by their flags in its message."""
 
 
 class MessageReporter:
@@ -47,8 +50,8 @@ class MessageReporter:
 
     def error(self, error: UserError) -> None:
         """Write a message with a `UserError`, which the launcher raises again when it reads the message."""
-        stopped = {"stopped": True} if isinstance(error, StoppedError) else {}
-        self._send("error", what=error.what, where=error.where, fix=error.fix, **stopped)
+        flags = {flag: True for flag, kind in _ERROR_TYPES.items() if isinstance(error, kind)}
+        self._send("error", what=error.what, where=error.where, fix=error.fix, **flags)
 
     def _send(self, kind: str, **content: Any) -> None:
         message = {
@@ -79,7 +82,7 @@ def deliver(line: str, report: Reporter) -> bool:
         return False
     kind = payload.pop("kind")
     if kind == "error":
-        error_type = StoppedError if payload.get("stopped") else UserError
+        error_type = next((kind for flag, kind in _ERROR_TYPES.items() if payload.get(flag)), UserError)
         raise error_type(payload["what"], payload["where"], payload["fix"])
     getattr(report, kind)(**payload)
     return True

@@ -23,6 +23,7 @@ from types import CodeType, ModuleType
 from typing import Any, NoReturn
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.files.full_disk import DiskFullError, find_full_disk
 from nextscale.infra.hardware.out_of_memory import is_out_of_memory
 from nextscale.infra.plugins.return_values import BadValueError, as_list, describe_value
 
@@ -42,6 +43,8 @@ class Problem:
     refusal: tuple[str, str, str] | None = None
     """The message, location and advice of the `UserError` that the plug-in raised; None for other failures.
     """
+    full_disk: DiskFullError | None = None
+    """The error to raise if a full disk caused the failure, which is then not the fault of any input."""
 
 
 class _LoadedPlugin:
@@ -203,7 +206,13 @@ def _describe_exception(error: BaseException) -> Problem:
     else:
         what = f"{type(error).__name__}: {error}".removesuffix(": ")
     refusal = (error.what, error.where, error.fix) if isinstance(error, UserError) else None
-    return Problem(what, tuple(reversed(frames)), is_out_of_memory=is_out_of_memory(error), refusal=refusal)
+    return Problem(
+        what,
+        tuple(reversed(frames)),
+        is_out_of_memory=is_out_of_memory(error),
+        refusal=refusal,
+        full_disk=find_full_disk(error, "a plug-in's files"),
+    )
 
 
 def _seed(seed: int) -> None:

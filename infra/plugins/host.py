@@ -272,7 +272,12 @@ class Host:
         """Convert a `Problem` into a `PluginError` that points at the innermost line of the user's own code.
 
         If the stack trace has no such line, the error points at the definition of the target.
+
+        Raises:
+            DiskFullError: a full disk caused the problem.
         """
+        if problem.full_disk:
+            raise problem.full_disk
         place, _ = split_target(self._plugin.target)
         own = (
             (self._relative_plugin_path(file), line) for file, line in (*problem.frames, *self._definition)

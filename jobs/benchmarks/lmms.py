@@ -21,7 +21,6 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from statistics import fmean, pvariance
-from tempfile import TemporaryDirectory
 from typing import Any
 
 import uvicorn
@@ -29,6 +28,7 @@ from scipy.stats import beta
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
+from nextscale.infra.files.full_disk import scratch_folder
 from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import Manifest, Output, Receipt, digest
@@ -73,7 +73,7 @@ def run(spec: JobSpec[LmmsSettings], report: Reporter) -> Manifest:
     receipts = output.receipts()
     if pending := [task for task in benchmark.tasks if task not in receipts]:
         with (
-            TemporaryDirectory() as folder,
+            scratch_folder() as folder,
             _serve_locally(_CachingBackend(spec, Path(folder), report)) as model,
         ):
             for task in pending:

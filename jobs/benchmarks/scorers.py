@@ -16,7 +16,6 @@ from contextlib import closing, suppress
 from dataclasses import dataclass, field
 from itertools import groupby
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Any
 
 from PIL import Image
@@ -25,6 +24,7 @@ from pydantic import ValidationError
 from nextscale.infra.config.section import Section
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
+from nextscale.infra.files.full_disk import scratch_folder
 from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.formats import require_json_format
 from nextscale.infra.outputs.manifest import digest
@@ -292,7 +292,7 @@ def _ask_official(
     ]
     child = Child(command, bufsize=0, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=own_environment())
     process = child.process
-    with TemporaryDirectory() as folder, closing(child):
+    with scratch_folder() as folder, closing(child):
         assert process.stdin
         assert process.stdout
         picture, written = Path(folder, "0000.png"), None

@@ -22,6 +22,7 @@ import pyarrow.compute as pc
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
+from nextscale.infra.files.full_disk import is_disk_full
 from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.outputs.catalogue import SOURCE_CHANGED, Counts, count_rows
 from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, Receipt, read_manifest, read_table
@@ -368,7 +369,7 @@ def _explain_failure(kind: type[R], record: AnyRecord, error: Exception) -> R:
     if isinstance(record, VideoRecord) and is_missing_file(error):
         return make_changed_record(kind, record.source)
     is_of_disk = isinstance(error, OSError) and error.errno and type(error).__module__ == "builtins"
-    if is_of_disk or isinstance(error, UserError):
+    if is_of_disk or is_disk_full(error) or isinstance(error, UserError):
         raise error
     detail = " ".join(f"{type(error).__name__}: {error}".split())[:200]
     return kind(record.source, reason=UNEXPECTED, detail=detail)

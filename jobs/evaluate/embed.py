@@ -23,6 +23,7 @@ from torch.nn import functional
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
+from nextscale.infra.files.full_disk import raise_if_disk_full
 from nextscale.infra.hardware.out_of_memory import OutOfMemoryError
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import FileEntry, Output, Receipt
@@ -99,6 +100,7 @@ def embed(
         except OutOfMemoryError:
             raise
         except UserError as error:
+            raise_if_disk_full(error)
             found.failures[judge] = error
             continue
         for unit in left:

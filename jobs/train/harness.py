@@ -25,11 +25,13 @@ from pyarrow.fs import FSSpecHandler, PyFileSystem
 
 from nextscale.infra.errors import StoppedError, UserError
 from nextscale.infra.files import storage
+from nextscale.infra.files.full_disk import explain_full_disk, find_full_disk, raise_if_disk_full
 from nextscale.infra.hardware.out_of_memory import OutOfMemoryError, is_out_of_memory, oom_kills
 from nextscale.infra.job import Resources
 from nextscale.infra.launching.local_ray import ensure_ray, has_lost_own_ray
 from nextscale.infra.preflight import require_version
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.common.formats.tar_index import DamagedTarError
 from nextscale.jobs.train.display import open_display
 from nextscale.jobs.train.out_of_memory import Advice, explain_out_of_memory, more_memory
 from nextscale.jobs.train.stopping import StopRequest, stop_on_signals
@@ -42,7 +44,7 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 Loop = Callable[[World, T], Ending]
-"""A training loop function. It is restarted on new workers after any exception other than out-of-memory."""
+"""A training loop function. It is restarted on new workers after any exception that a restart could cure."""
 
 RESTARTS = 3
 """The number of consecutive worker failures, such as lost nodes, that a run survives without progressing."""
@@ -118,8 +120,8 @@ def run_loop(
         less_memory: a function that returns the advice to show if memory runs out.
 
     Raises:
-        UserError: there are too few GPUs, memory ran out, the loop returned a `UserError`, or the loop kept
-            failing after all restarts.
+        UserError: there are too few GPUs, memory or disk space ran out, a tar is damaged, the loop returned
+            a `UserError`, or the loop kept failing after all restarts.
         StoppedError: the training was stopped by `ask_to_stop`.
         KeyboardInterrupt: the training was stopped by a signal.
     """
@@ -149,6 +151,7 @@ def run_loop(
             is_alone = team.most == 1 and not team.gpus
             ending = loop(here, task) if is_alone else _run_on_ray(loop, task, team, output, here)
         except Exception as error:
+            raise_if_disk_full(error, output)
             # An OutOfMemoryError, such as one from a reward model, already carries its own advice.
             if isinstance(error, OutOfMemoryError) or not is_out_of_memory(error):
                 raise
@@ -158,7 +161,7 @@ def run_loop(
         if isinstance(ending, StoppedError):
             report.log(ending.what)  # After a signal, this is the only line that names the step.
     if isinstance(ending, UserError):
-        raise ending
+        raise find_full_disk(ending) or ending
 
 
 def place_workers(workers: int, min_workers: int, gpus: float | None, found: int) -> Team:
@@ -248,6 +251,7 @@ def _run_on_ray(loop: Loop[T], task: T, team: Team, output: str, here: World) ->
                     error, was_killed=relay.saw_oom_kill and not relay.standstill
                 ):
                     raise shortage from shortage.__cause__  # a restart would run out of memory again
+                _raise_if_storage_failed(error, output)
                 failures = failures + 1 if relay.reached == before else 1
                 reason = relay.standstill or _describe_failure(error)
                 if failures > RESTARTS:
@@ -442,8 +446,17 @@ def _run_worker(config: dict[str, Any]) -> Ending:
     if not world.all(storage.is_there(config["output"])):
         fix = "Use a home on shared storage"
         return UserError("not all machines of the cluster see this folder", config["output"], fix)
-    ending: Ending = config["loop"](world, config["task"])
+    # An error loses its causes on the way to the calling process.
+    with explain_full_disk(config["output"]):
+        ending: Ending = config["loop"](world, config["task"])
     return ending
+
+
+def _raise_if_storage_failed(error: Exception, output: str) -> None:
+    """Raise a `UserError` if the workers met a full disk or a damaged tar, which no restart would cure."""
+    raise_if_disk_full(error, output)
+    if isinstance(damage := _find_user_error(error), DamagedTarError):
+        raise damage from error
 
 
 def _find_memory_error(error: Exception, was_killed: bool) -> BaseException | None:

@@ -26,6 +26,7 @@ from nextscale.assets.planner.plan import StageResult, materialize_stale
 from nextscale.assets.planner.run_graph import group_by_partitioning
 from nextscale.assets.selection import select as selected
 from nextscale.infra.errors import StoppedError, UserError, one_line
+from nextscale.infra.files.full_disk import DiskFullError
 from nextscale.infra.system.terminal_text import printable
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.variants_section import BASELINE
@@ -143,7 +144,7 @@ def build(
             result = _build(
                 Workspace(workspace.home, run.recipe), chosen, again or None, shared, is_own=False
             )
-        except StoppedError:
+        except (StoppedError, DiskFullError):
             raise
         except UserError as error:  # A variant that diverges must not hold up the others.
             print(f"warning: {run.title} failed: {error}", file=sys.stderr, flush=True)

@@ -8,15 +8,16 @@ from __future__ import annotations
 import json
 import os
 import sys
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import asdict, replace
-from functools import partial
+from functools import partial, wraps
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Literal, get_args
+from typing import TYPE_CHECKING, Any, Concatenate, Literal, ParamSpec, TypeVar, get_args
 
 from nextscale.infra.config.settings import resolve_home
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
+from nextscale.infra.files.full_disk import explain_full_disk
 from nextscale.pipelines.workspace.home import Workspace, was_begun
 from nextscale.pipelines.workspace.recipes.drafting import shipped_recipes, start_draft
 from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
@@ -31,11 +32,25 @@ if TYPE_CHECKING:
     from nextscale.model.transformer.config import TransformerConfig
     from nextscale.pipelines.api.build import RunResult
 
+P = ParamSpec("P")
+R = TypeVar("R")
+
 Selection = str | Sequence[str]
 """A selection of assets by key (`t2i/captioned`), pattern (`packs/*`) or group (`group:curation_t2i`).
 
 `key+` adds everything downstream of the key.
 """
+
+
+def _explain_full_disk(method: Callable[Concatenate[Project, P], R]) -> Callable[Concatenate[Project, P], R]:
+    """Make a method that writes raise a `UserError` for a full disk, whichever library has noticed it."""
+
+    @wraps(method)
+    def explained(project: Project, /, *arguments: P.args, **keywords: P.kwargs) -> R:
+        with explain_full_disk(project.home):
+            return method(project, *arguments, **keywords)
+
+    return explained
 
 
 class Project:
@@ -78,6 +93,7 @@ class Project:
     def __repr__(self) -> str:
         return f"nextscale.Project({self._recipe!r}, home={self.home!r})"
 
+    @_explain_full_disk
     def run(
         self,
         select: Selection | None = None,
@@ -111,6 +127,7 @@ class Project:
         result.require_whole()
         return result
 
+    @_explain_full_disk
     def build(
         self,
         select: Selection | None = None,
@@ -192,6 +209,7 @@ class Project:
         report = explain_recipe(self.home, self._recipe, self._overrides, self._fit, self._unset, key)
         return [asdict(one) for one in report.values]
 
+    @_explain_full_disk
     def save_recipe(self, path: str | os.PathLike[str]) -> None:
         """Write a short recipe that builds the same outputs in a new home, as `nextscale recipe -o` does."""
         from nextscale.pipelines.workspace.recipes.recipe_report import write_short_recipe
@@ -207,6 +225,7 @@ class Project:
         model = find_current_model(stored_models(self._workspace()))
         return model.title if model else None
 
+    @_explain_full_disk
     def adopt(self, model: str, *, keep_settings: bool = False, dry_run: bool = False) -> dict[str, Any]:
         """Make a model current and its recipe the home's, and return the changed values by key.
 
@@ -228,6 +247,7 @@ class Project:
 
         return compare(self._workspace(), models).as_json()
 
+    @_explain_full_disk
     def label(
         self, model: str, *, name: str | None = None, note: str | None = None, pinned: bool | None = None
     ) -> dict[str, Any]:
@@ -243,6 +263,7 @@ class Project:
 
         return find_stored(model, self.home, None, finished=False).relabel(name, note, pinned).model_dump()
 
+    @_explain_full_disk
     def correct(
         self,
         table: str | os.PathLike[str] | Iterable[Mapping[str, Any]],
@@ -274,6 +295,7 @@ class Project:
             print(f"warning: {line}", file=sys.stderr)
         return count
 
+    @_explain_full_disk
     def replace(
         self,
         old: str,
@@ -299,6 +321,7 @@ class Project:
         replacement = Replacement(old, new, whole_words)
         return replace_text(self._workspace(), family, replacement, where or {}, dry_run)
 
+    @_explain_full_disk
     def undo(self, number: int | None = None) -> str:
         """Undo a correction, by default the latest, and return its description.
 
@@ -311,6 +334,7 @@ class Project:
 
         return undo_action(self._workspace().home, number).title
 
+    @_explain_full_disk
     def redo(self, number: int | None = None) -> str:
         """Redo a correction that was undone since corrections were last applied, and return its description.
 
@@ -321,12 +345,14 @@ class Project:
 
         return undo_action(self._workspace().home, number, is_redo=True).title
 
+    @_explain_full_disk
     def apply_corrections(self) -> None:
         """Apply all pending and undone corrections. The next `run` builds what they affect."""
         from nextscale.pipelines.workspace.data.corrections import apply_corrections
 
         apply_corrections(self._workspace())
 
+    @_explain_full_disk
     def search(
         self,
         text: str,
@@ -349,6 +375,7 @@ class Project:
         with protect_host_process():
             return search_images(self._workspace(), family, text, n, cutoff, where or {})
 
+    @_explain_full_disk
     def export_dataset(
         self,
         out: str | os.PathLike[str],

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.files.full_disk import explain_full_disk
 from nextscale.jobs.common.fingerprints.shipped_models import SETTINGS, is_shipped_model, shipped_models
 from nextscale.pipelines.cli.arguments.generate_options import Step
 from nextscale.pipelines.cli.arguments.options import HomeOption
@@ -130,7 +131,8 @@ def _open_staging_folder(out: Path) -> Iterator[Path]:
     unfinished = target / UNFINISHED
     shutil.rmtree(unfinished, ignore_errors=True)
     try:
-        yield unfinished
+        with explain_full_disk(target):
+            yield unfinished
     except BaseException:
         shutil.rmtree(unfinished, ignore_errors=True)  # Free the space, in case the disk is full.
         raise

@@ -13,6 +13,7 @@ from typing import Annotated
 import typer
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.files.full_disk import raise_if_disk_full
 from nextscale.pipelines.cli.arguments.output_file import require_new_folder, require_writable
 
 STEPS = ("read", "converted", "written")
@@ -82,8 +83,10 @@ def import_tokenizer(
         unfinished.mkdir(parents=True)
         try:
             converted.save(unfinished)
-        except SafetensorError as error:
-            raise UserError(f"cannot be written ({error})", str(out), "Check the disk's space") from error
+        except (OSError, SafetensorError) as error:
+            shutil.rmtree(unfinished, ignore_errors=True)
+            raise_if_disk_full(error, str(out))
+            raise UserError(f"cannot be written ({error})", str(out), "Check the disk") from error
         unfinished.replace(out.absolute())
         progress(3, len(STEPS), STEPS[2])
     if report is not None:

@@ -9,13 +9,11 @@ Importing this module does not import torch, ray or dagster, so that `--help` is
 from __future__ import annotations
 
 import atexit
-import errno
 import gc
 import io
 import logging
 import os
 import signal
-import sqlite3
 import sys
 import warnings
 from collections.abc import Callable
@@ -28,6 +26,7 @@ from typer.exceptions import TyperException
 
 from nextscale import __version__
 from nextscale.infra.errors import StoppedError, UserError, is_interrupt
+from nextscale.infra.files.full_disk import find_full_disk
 from nextscale.infra.notices import Notice
 from nextscale.infra.system.terminal_text import printable
 from nextscale.pipelines.cli import (
@@ -262,34 +261,12 @@ def _report(error: BaseException) -> int:
 
 
 def _describe(error: BaseException) -> str:
-    if isinstance(error, UserError):
-        return str(error)
-    if (full := _full_disk(error)) is not None:
-        return f"{full}. Free space, then run the same command again"
+    if isinstance(explained := find_full_disk(error) or error, UserError):
+        return str(explained)
     if isinstance(error, PermissionError) and isinstance(error.filename, str):
         return f"{error.filename}: access denied. Check the permissions of this file and of its folder"
     text = " ".join(str(error).split())
     return f"{type(error).__name__}: {text}. This is a defect: run again with --debug for the traceback"
-
-
-def _full_disk(error: BaseException | None) -> str | None:
-    """Return a message if a full disk caused the error or one of its causes, and otherwise None.
-
-    Dagster's history is in SQLite files. SQLite reports the same I/O error for a full disk and a broken one
-    when it writes its log, so the message then names both.
-    """
-    seen: set[int] = set()  # The chain of causes can form a cycle.
-    while error is not None and id(error) not in seen:
-        seen.add(id(error))
-        if isinstance(error, OSError) and error.errno in (errno.ENOSPC, errno.EDQUOT):
-            return f"{error.filename or 'disk'}: the disk is full"
-        # The higher bits only distinguish variants of one error.
-        code = getattr(error, "sqlite_errorcode", 0) & 0xFF
-        if code in (sqlite3.SQLITE_FULL, sqlite3.SQLITE_IOERR):
-            failing = " or failing" if code == sqlite3.SQLITE_IOERR else ""
-            return f"the home's run history: the disk is full{failing}"
-        error = error.__cause__ or error.__context__
-    return None
 
 
 def _print_error(line: str) -> None:

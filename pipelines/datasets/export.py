@@ -15,6 +15,7 @@ from nextscale.assets.home.corrections import read_corrections
 from nextscale.assets.pack.data_cards import dataset_settings
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import BASE_FAMILY, SPECS, Family
+from nextscale.infra.files.full_disk import explain_full_disk
 from nextscale.infra.outputs.document import format_id
 from nextscale.infra.reporter import Reporter
 from nextscale.infra.system.terminal_text import printable
@@ -80,10 +81,11 @@ def export(
     for left in (folder / name for folder in (unfinished, unfinished.parent) for name in _ENTRIES):
         # An export that was killed may have left these files.
         shutil.rmtree(left) if left.is_dir() else left.unlink(missing_ok=True)
-    unfinished.mkdir(parents=True, exist_ok=True)
     try:
-        WRITERS[form](unfinished, records)
-        (unfinished / _CARD).write_text(_card(records), encoding="utf-8")
+        with explain_full_disk(unfinished.parent):
+            unfinished.mkdir(parents=True, exist_ok=True)
+            WRITERS[form](unfinished, records)
+            (unfinished / _CARD).write_text(_card(records), encoding="utf-8")
     except BaseException:
         shutil.rmtree(unfinished, ignore_errors=True)  # Free the space, in case the disk is full.
         raise

@@ -19,6 +19,7 @@ from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from nextscale.assets.execution.killed import find_killed_runs
 from nextscale.infra.errors import UserError
+from nextscale.infra.files.full_disk import find_full_disk
 from nextscale.jobs.generate.serve.api import create_api
 from nextscale.pipelines.pages.common.commands import Commands
 from nextscale.pipelines.pages.common.snapshot import SnapshotCache
@@ -167,6 +168,8 @@ def _explain(request: Request, error: Exception) -> Response:
     elif isinstance(error, RequestValidationError):
         status, message = 400, "; ".join(f"{one['loc'][-1]}: {one['msg']}" for one in error.errors())
         field = str(error.errors()[0]["loc"][-1])
+    elif full := find_full_disk(error):
+        status, message = 507, str(full)
     elif isinstance(error, UserError):
         status, message, field = 400, str(error), error.where
     else:

@@ -27,6 +27,7 @@ from torch import Tensor
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files.checksums import checksum
+from nextscale.infra.files.full_disk import explain_full_disk
 from nextscale.infra.outputs.formats import require_format
 from nextscale.infra.outputs.manifest import digest
 from nextscale.jobs.common.fingerprints.places import content_of, find_weights
@@ -141,7 +142,10 @@ def whole_export(folder: Path, depth: int = 0) -> Path:
         return place
     try:
         place.parent.mkdir(parents=True, exist_ok=True)
-        with TemporaryDirectory(prefix=".", dir=place.parent) as temporary:
+        with (
+            explain_full_disk(place.parent, "XDG_CACHE_HOME"),
+            TemporaryDirectory(prefix=".", dir=place.parent) as temporary,
+        ):
             with blame_setting(str(folder), "Export or download the model again"):
                 _merge(folder, lora, base, Path(temporary, "export"))
             Path(temporary, "export").rename(place)

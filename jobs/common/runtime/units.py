@@ -31,6 +31,7 @@ import ray
 from ray import cloudpickle
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.files.full_disk import find_full_disk
 from nextscale.infra.hardware.freed_memory import release_freed_memory
 from nextscale.infra.hardware.gpu_presence import may_have_gpu
 from nextscale.infra.job import Resources
@@ -363,10 +364,9 @@ def _do(unit: Unit[Any], output: Output, work: Callable[[Unit[Any]], Receipt]) -
         require_version()
         with tracking_unit(output.uri, unit.name, unit.size) as running:
             return _Success(output.finish_unit(work(unit)), running.reused)
-    except UserError as error:
-        return error
-    except Exception:
-        return _Failure(traceback.format_exc())
+    except Exception as error:
+        explained = find_full_disk(error, output.uri) or error
+        return explained if isinstance(explained, UserError) else _Failure(traceback.format_exc())
 
 
 def _do_alone(

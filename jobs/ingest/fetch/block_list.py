@@ -17,6 +17,7 @@ from functools import partial
 from pathlib import Path
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.files.full_disk import raise_if_disk_full
 from nextscale.infra.files.text import wide_encoding
 from nextscale.infra.notices import Notice, warn
 from nextscale.infra.outputs.manifest import digest
@@ -59,6 +60,7 @@ class BlockList:
                     f"{index.as_uri()}?immutable=1", uri=True, check_same_thread=False
                 )
         except (OSError, sqlite3.Error) as error:
+            raise_if_disk_full(error, str(folder), "XDG_CACHE_HOME")
             fix = f"Check that it can be read, and that {folder} can be written, or set XDG_CACHE_HOME"
             raise UserError(f"the block list cannot be indexed ({error})", path, fix) from error
         weakref.finalize(self, self._index.close)

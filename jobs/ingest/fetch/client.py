@@ -23,6 +23,7 @@ from yarl import URL
 
 from nextscale import __version__
 from nextscale.infra.errors import UserError
+from nextscale.infra.files.full_disk import raise_if_disk_full
 from nextscale.jobs.ingest.fetch import robots
 from nextscale.jobs.ingest.fetch.addresses import Address, PrivateAddressError, guarded_sockets, is_public
 from nextscale.jobs.ingest.fetch.answers import (
@@ -174,6 +175,7 @@ class Client:
             self._hosts.answered(str(url.host), trouble.wait or 0.0)
             raise
         except (aiohttp.ClientError, OSError, UnicodeError) as error:
+            raise_if_disk_full(error)
             explained = self._explain(error)
             if isinstance(explained, TroubleError):
                 self._hosts.failed(str(url.host))

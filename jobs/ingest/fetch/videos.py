@@ -5,7 +5,6 @@ Only the URL template in the recipe decides which servers are contacted. Video l
 
 from __future__ import annotations
 
-import errno
 import hashlib
 import logging
 import re
@@ -17,6 +16,7 @@ from pathlib import Path
 from typing import Any
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.files.full_disk import raise_if_disk_full
 from nextscale.jobs.ingest.sources import VideoRecord
 
 MAX_HEIGHT = 1080
@@ -24,8 +24,6 @@ MAX_HEIGHT = 1080
 
 _SECONDS = 30
 _ATTEMPTS = 3
-
-_FULL = (errno.ENOSPC, errno.EDQUOT)
 
 _REFUSED = re.compile(r"not a bot|captcha|rate.?limit|try again later", re.IGNORECASE)
 """The pattern of the error messages with which sites rate-limit a client. Such failures are temporary."""
@@ -95,9 +93,7 @@ def _download(url: str, place: Path, max_bytes: int) -> tuple[str, str] | None:
         with YoutubeDL(options) as client:
             client.download([url])
     except DownloadError as error:
-        if any(isinstance(cause, OSError) and cause.errno in _FULL for cause in _causes(error)):
-            fix = "Free space, or set another folder in XDG_CACHE_HOME, then run again"
-            raise UserError("the disk is full", str(place.parent), fix) from error
+        raise_if_disk_full(error, str(place.parent.parent), "XDG_CACHE_HOME")
         detail = " ".join(str(error).removeprefix("ERROR: ").split())[:200]
         return ("not_fetched" if _is_temporary(error) else "unavailable"), detail
     if not place.exists():  # yt-dlp skips a file that is too large, and only reports that in its log.

@@ -9,7 +9,6 @@ from __future__ import annotations
 import json
 from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
-from tempfile import TemporaryFile
 from typing import Any
 
 import numpy as np
@@ -20,6 +19,7 @@ import pyarrow.parquet as pq
 
 from nextscale.infra.config.section import Section
 from nextscale.infra.files import storage
+from nextscale.infra.files.full_disk import scratch_file
 from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.document import parse_id
 from nextscale.infra.outputs.manifest import read_manifest
@@ -63,7 +63,7 @@ def count_contents(
     """
     documents, tokens, families = Counter[str](), Counter[str](), Counter[str]()
     found = Counter[tuple[str, str | None, str]]()
-    with TemporaryFile() as id_file, TemporaryFile() as seen_file:
+    with scratch_file() as id_file, scratch_file() as seen_file:
         for table in _read_packed(packs):
             id_file.write(table["sample_id"].to_numpy().tobytes())
             sums = table.group_by(["family", "portion"]).aggregate([([], "count_all"), ("tokens", "sum")])
@@ -74,7 +74,10 @@ def count_contents(
         id_file.flush()
         ids = np.memmap(id_file, np.uint64, "r+")
         ids.sort()
-        seen = np.memmap(seen_file, np.bool_, "w+", shape=len(ids))
+        # The zeros are written first. On a full disk, a write to a hole in a mapped file kills the process.
+        seen_file.writelines(bytes(min(1 << 20, len(ids) - at)) for at in range(0, len(ids), 1 << 20))
+        seen_file.flush()
+        seen = np.memmap(seen_file, np.bool_, "r+")
         for key, licensor in settings.licensed_by.items():
             records = {read_manifest(folder).partition: folder for folder in inputs.get(licensor, ())}
             parts = {one.part for one in settings.sources if one.part and one.family == _family(licensor)}

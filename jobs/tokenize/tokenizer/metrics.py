@@ -11,7 +11,6 @@ from __future__ import annotations
 import math
 from collections import defaultdict
 from dataclasses import dataclass
-from tempfile import TemporaryDirectory
 
 import torch
 from torch import Tensor, nn
@@ -20,6 +19,7 @@ from torchmetrics.functional.image import peak_signal_noise_ratio, structural_si
 from torchmetrics.image.fid import FrechetInceptionDistance, NoTrainInceptionV3
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.files.full_disk import scratch_folder
 from nextscale.jobs.common.models.load import explain_not_finite
 from nextscale.jobs.common.models.state_dicts import load_weights
 from nextscale.jobs.tokenize.tokenizer.perceptual import LEAST_SIDE as LPIPS_LEAST_SIDE
@@ -218,10 +218,11 @@ def load_inception(file: str | None, where: str = _INCEPTION_WHERE, fix: str = _
             `where` is the setting that names the file, and `fix` is the advice.
     """
     weights = load_weights(file, URL_INCEPTION_V3, where, fix)
-    with TemporaryDirectory() as folder:
+    with scratch_folder() as folder:
         # torch-fidelity unpickles the file it is given, so it gets a copy of weights that were loaded safely.
         copy = f"{folder}/inception.pth"
-        torch.save(weights, copy)
+        with open(copy, "wb") as stream:  # Given a path, torch would not say that the disk is full.
+            torch.save(weights, stream)
         try:
             return _Inception("inception-v3-compat", ["2048"], copy, antialias=False)
         except RuntimeError as error:

@@ -10,12 +10,12 @@ from __future__ import annotations
 import threading
 from dataclasses import dataclass, field
 from functools import lru_cache
-from tempfile import TemporaryFile
 
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from nextscale.infra.files.full_disk import scratch_file
 from nextscale.pipelines.pages.common.snapshot import Made, Snapshot
 from nextscale.pipelines.pages.data.catalogues import Catalogues, Search
 from nextscale.pipelines.workspace.data.embeddings import Embeddings, Matrix, list_embeddings, rank_images
@@ -138,7 +138,7 @@ def _rank(embeddings: Embeddings, query: Query, candidates: Candidates | None) -
 def _load(embeddings: Embeddings) -> tuple[pa.Array, Matrix]:
     """Return the names of all images, and their vectors [N, D] mapped from a temporary file."""
     names = [pa.array([], pa.string())]
-    with TemporaryFile() as file:
+    with scratch_file() as file:
         for own, vectors_ND in embeddings.iter_tables():
             names.append(own)
             file.write(vectors_ND.data)

@@ -16,7 +16,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
-from tempfile import TemporaryFile
+from tempfile import TemporaryFile, gettempdir
 from typing import IO
 
 from fastapi import APIRouter, HTTPException, Response
@@ -26,6 +26,7 @@ from nextscale.infra.config.settings import dagster_home
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import ExportedFamily
 from nextscale.infra.files import storage
+from nextscale.infra.files.full_disk import explain_full_disk
 from nextscale.infra.outputs.manifest import digest
 from nextscale.pipelines.cli.arguments.output_file import UNFINISHED
 from nextscale.pipelines.pages.site import Here, Site
@@ -80,7 +81,7 @@ def download_export(site: Here, family: ExportedFamily, name: str) -> Response:
         raise HTTPException(404, "There is no such export.")
     if export.obstacle:
         raise HTTPException(409, export.obstacle)
-    with ExitStack() as stack:
+    with explain_full_disk(gettempdir(), "TMPDIR"), ExitStack() as stack:
         archive = stack.enter_context(TemporaryFile())
         _write_archive(export, archive)
         if obstacle := _check_takedowns(site, export.folder):  # A takedown may have come in the meantime.

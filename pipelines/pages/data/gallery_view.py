@@ -11,7 +11,6 @@ from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path
-from tempfile import TemporaryDirectory
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -19,6 +18,7 @@ import pyarrow.compute as pc
 from nextscale.assets.home.corrections import MAX_RECORDS
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
+from nextscale.infra.files.full_disk import scratch_folder
 from nextscale.infra.outputs.document import parse_id
 from nextscale.pipelines.pages.common.snapshot import Made, Snapshot, Stage
 from nextscale.pipelines.pages.data.catalogues import FACETS, Catalogues, Record, Search
@@ -119,7 +119,7 @@ def open_view(workspace: Workspace, family: str, where: Mapping[str, object]) ->
             stages.setdefault(place.asset.key, Stage(place.asset, [], {})).outputs[place.partition] = made
     home = Snapshot(log.project, workspace.drops(), stages, "")
     stage = _choose_stage(home, family, query.pop("stage", ""))
-    with TemporaryDirectory(prefix="nextscale-view-") as folder:
+    with scratch_folder("nextscale-view-") as folder:
         view = GalleryView(Catalogues(Path(folder)), home, stage, log, query, has_all_drops=True)
         _check_filters(view)
         yield view

@@ -24,6 +24,7 @@ from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.selection import select
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
+from nextscale.infra.files.full_disk import find_full_disk
 from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import MANIFEST, digest, read_manifest
@@ -109,7 +110,9 @@ class Recounts:
             with self._lock:
                 self._known.pop(name, None)
         except Exception as error:
-            recount.error = str(error) or type(error).__name__
+            recount.error = (
+                str(find_full_disk(error, str(self._folder), "TMPDIR") or error) or type(error).__name__
+            )
 
     def _execute(self, recount: Recount, jobs: Sequence[tuple[str, JobSpec[Any]]], folder: Path) -> bool:
         """Run the jobs of a threshold preview in a subprocess. Return False if it was abandoned."""

@@ -21,7 +21,7 @@ def test_only_a_large_network_in_a_reference_cycle_causes_a_collection(monkeypat
     monkeypatch.setitem(sys.modules, "nextscale.jobs.leaking", SimpleNamespace(run=job))
     gc.disable()  # A chance collection must not do the launcher's work.
     try:
-        reference = InProcessLauncher().run("nextscale.jobs.leaking:run", None, None)
+        reference = InProcessLauncher().run("nextscale.jobs.leaking:run", SimpleNamespace(output=""), None)
         assert (reference() is None) == is_collected
     finally:
         gc.enable()

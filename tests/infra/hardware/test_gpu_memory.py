@@ -26,7 +26,7 @@ def gpu():
 def launch(monkeypatch):
     def run(job):
         monkeypatch.setitem(sys.modules, "nextscale.jobs.on_gpu", SimpleNamespace(run=job))
-        return InProcessLauncher().run("nextscale.jobs.on_gpu:run", None, None)
+        return InProcessLauncher().run("nextscale.jobs.on_gpu:run", SimpleNamespace(output=""), None)
 
     return run
 

@@ -134,6 +134,13 @@ def test_a_local_ray_that_does_not_start_is_removed_and_tried_again(failures, pr
 
 
 @pytest.mark.chaos
+def test_a_failed_start_names_a_limit_on_the_size_of_files() -> None:
+    command = ["sh", "-c", 'ulimit -f 100000 && exec "$@"', "sh", sys.executable, "-c", FAILING_STARTS, "1"]
+    done = subprocess.run(command, capture_output=True, text=True)
+    assert "DiskFullError: Ray: did not start, and `ulimit -f` allows" in done.stderr
+
+
+@pytest.mark.chaos
 def test_a_failed_start_names_bytecode_that_cannot_be_stored() -> None:
     without_bytecode = os.environ | {"PYTHONPYCACHEPREFIX": os.devnull}
     command = [sys.executable, "-c", FAILING_STARTS, "3"]

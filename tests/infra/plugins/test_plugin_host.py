@@ -10,6 +10,7 @@ from tests.clocks import REPORT_HANG, skip_time_when_plugins_hang
 from tests.waiting import child_process, is_running, wait_for_exit, wait_until
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.files.full_disk import DiskFullError
 from nextscale.infra.plugins.archive import archive_plugins
 from nextscale.infra.plugins.host import Host, PluginError
 from nextscale.infra.plugins.return_values import number
@@ -51,6 +52,15 @@ def test_each_bad_input_fails_alone_with_the_line(tmp_path):
     }
     with Host(plugin(tmp_path, EVALUATES)) as host:
         assert details(host.each(list(cases), check=number)) == list(cases.values())
+
+
+@pytest.mark.integration
+def test_a_full_disk_is_not_the_fault_of_an_input(tmp_path, full_disk):
+    write = f"open({str(full_disk / 'file')!r}, 'wb').write(bytes({{}}))".format
+    with Host(plugin(tmp_path / "code", EVALUATES)) as host:
+        assert host.each([write(9)], check=number) == [9.0]
+        with pytest.raises(DiskFullError):
+            host.each(["1", write(2 << 20)], check=number)
 
 
 @pytest.mark.integration

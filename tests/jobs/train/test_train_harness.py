@@ -18,12 +18,14 @@ import ray
 import torch
 from ray import cloudpickle
 from ray.autoscaler import sdk
+from safetensors.torch import save_file
 from tests.forked_workers import descendants
 from tests.waiting import DEADLINE_SECONDS, wait_until
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import Resources
 from nextscale.infra.reporter import SilentReporter
+from nextscale.jobs.curate.t2i.tar_offsets import PictureRef
 from nextscale.jobs.train import harness
 from nextscale.jobs.train.harness import RESTARTS, Team, find_room, place_workers, run_loop
 from nextscale.jobs.train.world import World
@@ -122,7 +124,21 @@ def gives_up(world: World, folder: str) -> UserError | None:
 
 def keeps_failing(world: World, folder: str) -> UserError | None:
     (Path(folder) / f"tried-{os.getpid()}").touch()
-    raise UserError("the disk is full", folder)
+    raise UserError("the storage does not answer", folder)
+
+
+def fills_the_disk(world: World, folder: str) -> UserError | None:
+    (Path(folder) / f"tried-{os.getpid()}").touch()
+    world.barrier()
+    save_file({"weights": torch.zeros(1 << 20)}, Path(folder, f"{world.rank}.safetensors"))
+    return None
+
+
+def reads_a_damaged_tar(world: World, folder: str) -> UserError | None:
+    (Path(folder) / f"tried-{os.getpid()}").touch()
+    world.barrier()
+    PictureRef(1, "1.0.png", f"{folder}/0.tar", 0, 4, 1, 1, checksum=1).read()
+    return None
 
 
 def fails_on_the_first(world: World, folder: str) -> UserError | None:
@@ -317,9 +333,23 @@ def test_what_no_restart_can_mend_is_tried_once(tmp_path: Path) -> None:
 @pytest.mark.chaos
 @pytest.mark.usefixtures("ray_session")
 def test_an_error_that_stays_comes_out_as_it_was_raised(tmp_path: Path) -> None:
-    with pytest.raises(UserError, match="the disk is full"):
+    with pytest.raises(UserError, match="the storage does not answer"):
         run_loop(keeps_failing, str(tmp_path), 2, Resources(), str(tmp_path), SilentReporter())
     assert len(list(tmp_path.glob("tried-*"))) > 2
+
+
+@pytest.mark.chaos
+@pytest.mark.usefixtures("ray_session")
+def test_a_full_disk_and_a_damaged_tar_restart_no_workers(full_disk: Path) -> None:
+    (full_disk / "0.tar").write_text("data")
+    for loop, message in (
+        (fills_the_disk, "small: the disk is full"),
+        (reads_a_damaged_tar, r"0\.tar: .* damaged"),
+    ):
+        before = len(list(full_disk.glob("tried-*")))
+        with pytest.raises(UserError, match=message):
+            run_loop(loop, str(full_disk), 2, Resources(), str(full_disk), SilentReporter())
+        assert len(list(full_disk.glob("tried-*"))) == before + 2
 
 
 @pytest.mark.chaos

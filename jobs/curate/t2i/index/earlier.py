@@ -10,7 +10,6 @@ import posixpath
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
-from tempfile import TemporaryDirectory
 from typing import Any
 
 import numpy as np
@@ -18,6 +17,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from nextscale.infra.files import storage
+from nextscale.infra.files.full_disk import scratch_folder
 from nextscale.infra.outputs.manifest import digest, read_manifest, read_table
 from nextscale.infra.reporter import Reporter
 from nextscale.infra.system.alive import in_turn
@@ -94,7 +94,7 @@ def open_earlier(folders: Sequence[str], cache: str | None, report: Reporter) ->
     Without a cache, the index is built in a temporary folder and lasts for one search.
     """
     with ExitStack() as stack:
-        earlier = EarlierDrops(folders, cache or stack.enter_context(TemporaryDirectory()), report)
+        earlier = EarlierDrops(folders, cache or stack.enter_context(scratch_folder()), report)
         if folders:
             waiting = "another process is using the index of earlier drops; waiting for it"
             stack.enter_context(in_turn(earlier.local / "in_use", lambda: report.log(waiting)))

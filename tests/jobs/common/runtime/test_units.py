@@ -1,3 +1,4 @@
+import errno
 import os
 import signal
 import sys
@@ -7,17 +8,20 @@ import weakref
 from collections import Counter
 from functools import partial
 from pathlib import Path
-from types import ModuleType
+from types import ModuleType, SimpleNamespace
 from typing import Any
 
+import numpy as np
 import pytest
 import ray
 from dagster._core.errors import DagsterExecutionInterruptedError
 from dagster._utils.interrupts import raise_interrupts_as
 from ray import cloudpickle
+from safetensors.numpy import save_file
 from tests.waiting import wait_for_exit, wait_until
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.files.full_disk import DiskFullError, find_full_disk
 from nextscale.infra.job import Resources
 from nextscale.infra.launching.launch import InProcessLauncher
 from nextscale.infra.launching.pool_access import release_idle_actors
@@ -205,6 +209,32 @@ def test_a_user_error_in_a_worker_comes_out_as_it_is(tmp_path: Path) -> None:
     assert "u1" not in output.receipts()
 
 
+def write_weights(unit: Unit[int], folder: Path) -> Receipt:
+    save_file({"weights": np.zeros(unit.payload, np.uint8)}, folder / unit.name)
+    return Receipt(unit=unit.name, files=(), counts=Counts())
+
+
+def test_a_full_disk_in_a_worker_names_the_output_and_the_run_resumes(full_disk: Path) -> None:
+    output, work = Output(str(full_disk)), partial(write_weights, folder=full_disk)
+    (filler := full_disk / "filler").write_bytes(bytes(600_000))
+    with pytest.raises(DiskFullError, match="small: the disk is full"):
+        run_units(output, units(600_000), work, SilentReporter())
+    filler.unlink()
+    assert len(run_units(output, units(600_000), work, SilentReporter())) == 1
+
+
+@pytest.mark.parametrize(
+    "error", [DiskFullError("the disk is full", "/data"), OSError(errno.ENOSPC, "Full", "/data")]
+)
+def test_a_full_disk_is_found_inside_the_error_of_a_ray_task(error: Exception) -> None:
+    def fail() -> None:
+        raise error
+
+    with pytest.raises(ray.exceptions.RayTaskError) as raised:
+        ray.get(ray.remote(fail).remote())
+    assert str(find_full_disk(raised.value, "/data")).startswith("/data: the disk is full")
+
+
 def test_a_user_error_while_loading_comes_out_as_it_is(tmp_path: Path) -> None:
     output = Output(str(tmp_path))
     with pytest.raises(UserError, match="no model"):
@@ -332,7 +362,7 @@ def test_an_interrupted_step_does_not_wait_for_its_unit(
     module = ModuleType("nextscale.jobs.long")
     monkeypatch.setattr(module, "run", run, raising=False)
     monkeypatch.setitem(sys.modules, module.__name__, module)
-    spec: Any = None
+    spec: Any = SimpleNamespace(output=output.uri)
     threading.Thread(target=interrupt, daemon=True).start()
     with pytest.raises(KeyboardInterrupt), raise_interrupts_as(DagsterExecutionInterruptedError):
         InProcessLauncher().run(f"{module.__name__}:run", spec, SilentReporter())
