@@ -8,7 +8,7 @@ signatures too.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Mapping
 from typing import Any
 
 import pyarrow as pa
@@ -34,13 +34,21 @@ WITH_SEVERAL_IMAGES = tuple(
 """The families whose records may have several images, as edits and clips do."""
 
 
-def update_signatures(home: str) -> str | None:
+def update_signatures(home: str, checksums: Mapping[int, str] | None = None) -> str | None:
     """Update the table of image signatures to match the home's list of forgotten documents.
+
+    Args:
+        checksums: the hex SHA-256 of forgotten images by their ids, in case no measuring stage lists them.
 
     Returns:
         The table's URI, or None if nothing is forgotten.
     """
     uri, table = storage.join(home, SIGNATURES), build_signatures(home)
+    if checksums:
+        rows = (
+            row | {"sha256": row["sha256"] or checksums.get(row["sample_id"])} for row in table.to_pylist()
+        )
+        table = pa.Table.from_pylist(list(rows), SCHEMA)
     if not table.equals(read_signatures(uri)):
         storage.publish_bytes(uri, table_bytes(table))
     return uri if len(table) else None

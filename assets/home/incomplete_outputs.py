@@ -15,6 +15,7 @@ from nextscale.assets.home.project import Project
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import SOURCE_CHANGED
 from nextscale.infra.outputs.manifest import UNAVAILABLE, Manifest, Output
+from nextscale.jobs.common.formats.known_images import read_indexes
 
 
 def is_incomplete(manifest: Manifest | None) -> bool:
@@ -45,12 +46,22 @@ def reopen(place: Place, project: Project) -> Place:
     storage.remove(storage.join(place.folder, SUMMARY))
     is_from_changed_files = SOURCE_CHANGED in place.manifest.metadata
     # Remove the receipts before the manifest. Otherwise a kill in between would let the job resume from them.
-    if is_from_changed_files:
+    if is_from_changed_files or _will_be_shared(place):
         with lock_images(project.home):
-            release_outputs(project.home, [place.folder])
+            # The source may be gone by now, so the job's earlier attempt may have the last copy of an image.
+            release_outputs(project.home, [place.folder], keep_unused=is_from_changed_files)
+    if is_from_changed_files:
         storage.remove(storage.join(place.folder, "units"))
     project.remove_manifest(place.folder)
     if is_from_changed_files:
         storage.remove(storage.join(place.folder, "data"))
     storage.remove(storage.join(place.folder, "pictures"))
     return replace(place)  # The copy has not cached the removed manifest.
+
+
+def _will_be_shared(place: Place) -> bool:
+    """Return whether the job may find a shared tar in a finished output, and so move its whole tars away."""
+    assert place.manifest is not None
+    tars = (storage.join(place.folder, path) for path in place.manifest.paths(".tar"))
+    absent = [one for one in tars if not storage.exists(one)]
+    return sum(one.uri in one.tars for one in read_indexes(absent, skip_damaged=True)) < len(absent)

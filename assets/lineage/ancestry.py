@@ -67,7 +67,15 @@ def ascend(home: LineageOutputs, ids: Collection[int]) -> list[str]:
             )
             for folder in input_folders(place):
                 names[folder].update(made_from)
+            if home.lacks_inputs(place):
+                own = made_from if PAIR[0] in row else [_name_record(row["source"])]
+                records.update(home.record(place, name) for name in own)
     return sorted(records)
+
+
+def _name_record(name: str) -> str:
+    """Return the name of the record that a piece of a page was cut from. A clip is a record itself."""
+    return name.rpartition("#piece=")[0] or name
 
 
 def descend(home: LineageOutputs, records: Iterable[str], without: Collection[int] = ()) -> list[Fate]:
@@ -87,7 +95,7 @@ def descend(home: LineageOutputs, records: Iterable[str], without: Collection[in
     fates, plugins = [], cache(home.plugins)
     for place in home.curated:
         known: _Known = {}
-        if is_first(place):
+        if is_first(place) or home.lacks_inputs(place):
             known = {name: frozenset({record}) for record in records for name in home.names(place, record)}
         for folder in input_folders(place):
             known |= names[folder]

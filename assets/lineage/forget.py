@@ -17,19 +17,28 @@ import pyarrow.parquet as pq
 
 from nextscale.assets.home.forgotten import Forgotten, read_forgotten
 from nextscale.assets.home.forgotten_images import SCORED, read_all_signatures, signatures_of
+from nextscale.assets.home.images.references import list_image_files
 from nextscale.assets.home.locate import Place
 from nextscale.assets.home.project import Project
-from nextscale.assets.lineage.ancestry import Fate, ascend, descend
+from nextscale.assets.lineage.ancestry import PAIR, Fate, ascend, descend
 from nextscale.assets.lineage.checkpoints import TRAINING
 from nextscale.assets.lineage.embedded_images import find_embedded_images, iter_embedded_images
-from nextscale.assets.lineage.home import CATALOGUE, LineageOutputs, catalogue_rows, files, is_first
+from nextscale.assets.lineage.home import (
+    CATALOGUE,
+    LineageOutputs,
+    catalogue_rows,
+    files,
+    input_folders,
+    is_first,
+)
 from nextscale.assets.lineage.identify import FORMS, ID, as_pack, find_samples, require_found, video_names
+from nextscale.assets.lineage.loose_files import LooseFile, find_loose_file
 from nextscale.assets.lineage.match import Among, Condition, Row, matching
 from nextscale.assets.lineage.record_files import find_file_records
 from nextscale.assets.lineage.trace import RecordTrace, trace_records
 from nextscale.assets.pack.packing import HELD_OUT, PACKS
 from nextscale.infra.errors import UserError
-from nextscale.infra.families import SOURCE_SPECS, SPECS
+from nextscale.infra.families import BASE_FAMILY, SOURCE_SPECS, SPECS, families_with_records
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import format_id, parse_id
 from nextscale.infra.outputs.manifest import INPUTS, MANIFEST, Manifest, read_manifest
@@ -70,25 +79,60 @@ def plan_forgetting(home: LineageOutputs, project: Project, texts: Sequence[str]
             raise UserError("is neither a sample nor a record of a source", text, FORMS)
     found, known = find_samples(home, texts), read_forgotten(project.home).values()
     listed = {text for text in texts if any(_refers_to(text, one) for one in known)}
-    require_found(home, {text: ids for text, ids in found.items() if text not in listed})
+    unknown = [text for text, ids in found.items() if not (ids or text in listed)]
+    loose = {text: file for text in unknown if (file := find_loose_file(home, project.home, text))}
+    _require_known(home, project.home, [text for text in unknown if text not in loose])
     # A file that names one record may also be part of others, as an edit's result is the next edit's input.
     own_files = [find_file_records(home, text) for text in texts if found[text]]
     ids = set[int]().union(*found.values(), *(one.names for one in own_files))
+    ids.update(*(one.samples for one in loose.values()))
     named = descend(home, ascend(home, ids))
     # A text that has matched a record does not also stand for an unrelated image with a similar name.
     inside = find_embedded_images(home, texts).items()
     requested = {one.image_id for text, some in inside for one in some if one.record_id in found[text]}
     requested |= {one.image_id for one in own_files if one.image_id is not None and one.names}
+    requested |= {one.image_id for one in loose.values()}
     images = _add_duplicates(home, project.home, requested | _select_requested_images(home, named, ids))
+    signed = set(signatures_of(project.home, images)["sha256"].to_pylist())
+    rows = [fate.row for fate in named if _is_image(fate) and fate.row["sample_id"] in images]
+    unsigned = {row["sha256"]: row["source"] for row in rows if row["sha256"] not in signed}
+    images |= _find_equal_images(home, signed | unsigned.keys())
     embedded = [one for one in iter_embedded_images(home) if one.image_id in images] if images else []
     records = ascend(home, ids | images | {one.record_id for one in embedded})
     # A different image may once have had the same name, and must not be forgotten.
     others = {fate.row["sample_id"] for fate in descend(home, records) if _is_image(fate)} - images
-    return replace(trace_records(home, project.recipe, records, others), embedded=embedded)
+    files = [*loose.values(), *(LooseFile(name, checksum) for checksum, name in unsigned.items())]
+    return replace(trace_records(home, project.recipe, records, others), embedded=embedded, files=files)
+
+
+def _require_known(home: LineageOutputs, uri: str, unknown: Sequence[str]) -> None:
+    """Raise an error if any text is unknown. The error says how to erase an image that has no record."""
+    try:
+        require_found(home, dict.fromkeys(unknown, ()))
+    except UserError as error:
+        if not list_image_files(uri):
+            raise
+        fix = (
+            f"{error.fix}. If `clean` has removed the record, its image may still be in a shared tar: give "
+            "the path of a copy of the file, or erase all such images with `nextscale clean --compact`"
+        )
+        raise UserError(error.what, error.where, fix) from error
 
 
 def _is_image(fate: Fate) -> bool:
-    return fate.place.asset.key in SCORED and bool(fate.row.get("sha256"))
+    return _lists_images(fate.place) and isinstance(fate.row.get("sha256"), str) and PAIR[0] not in fate.row
+
+
+def _lists_images(place: Place) -> bool:
+    """Return whether an output belongs to a family whose records are single images."""
+    return place.asset.key.partition("/")[0] in families_with_records("image")
+
+
+def _find_equal_images(home: LineageOutputs, checksums: Collection[str]) -> set[int]:
+    """Return the ids of the images with some checksums, whatever their names, captions and catalogues."""
+    places = filter(_lists_images, home.curated if checksums else ())
+    rows = (row for place in places for row in catalogue_rows(place, {"sha256": Among(checksums)}))
+    return {row["sample_id"] for row in rows}
 
 
 def _select_requested_images(home: LineageOutputs, fates: Iterable[Fate], ids: Collection[int]) -> set[int]:
@@ -99,7 +143,7 @@ def _select_requested_images(home: LineageOutputs, fates: Iterable[Fate], ids: C
     """
     by_record = defaultdict[frozenset[str], list[Fate]](list)
     for fate in fates:
-        if fate.place.asset.key in SCORED:
+        if fate.place.asset.key in SCORED or (home.lacks_inputs(fate.place) and _is_image(fate)):
             by_record[fate.records].append(fate)
     meant: list[Fate] = []
     for some in by_record.values():
@@ -128,8 +172,10 @@ def to_forget(home: str, plan: RecordTrace) -> list[Forgotten]:
     """Build the entries to add to the home's list of forgotten documents, one per sample, sorted by id."""
     records: dict[str, set[str]] = defaultdict(set)
     families: dict[str, str] = {}
-    read = [fate for fate in plan.fates if is_first(fate.place)]
-    names = {record: fate.row["source"] for fate in read for record in fate.records}
+    traced_folders = {fate.place.folder for fate in plan.fates}
+    read = [fate for fate in plan.fates if traced_folders.isdisjoint(input_folders(fate.place))]
+    names = {record: fate.row["source"] for fate in reversed(read) for record in fate.records}
+    names |= {record: fate.row["source"] for fate in read if is_first(fate.place) for record in fate.records}
     # A record that is downloaded, and later cut into pieces, has its own id only at the measuring stage.
     cut = {SOURCE_SPECS[name].measuring_stage for name, spec in SPECS.items() if spec.piece_stage}
     measured = [fate for fate in plan.fates if fate.place.asset.key in cut]
@@ -139,6 +185,9 @@ def to_forget(home: str, plan: RecordTrace) -> list[Forgotten]:
     for image in plan.embedded:
         records[format_id(image.image_id)].add(image.name)
         families[format_id(image.image_id)] = image.family
+    for file in plan.files:
+        records[format_id(file.image_id)].add(file.name)
+        families.setdefault(format_id(file.image_id), BASE_FAMILY)
     # Collect the checkpoints that were trained on each sample, including those already on the home's list.
     saw: dict[str, set[str]] = defaultdict(set)
     for id_, known in read_forgotten(home).items():
@@ -159,6 +208,17 @@ def to_forget(home: str, plan: RecordTrace) -> list[Forgotten]:
             checkpoints=tuple(sorted(saw[id_])),
         )
         for id_ in sorted(records)
+    ]
+
+
+def add_checkpoints(home: str, entries: Sequence[Forgotten]) -> list[Forgotten]:
+    """Return entries for the list of forgotten documents, each with the checkpoints whose packs have it."""
+    seen = sorted(_samples_seen_by_checkpoints(home, {parse_id(one.sample_id) for one in entries}).items())
+    return [
+        one.model_copy(
+            update={"checkpoints": tuple(at for at, ids in seen if parse_id(one.sample_id) in ids)}
+        )
+        for one in entries
     ]
 
 
@@ -254,12 +314,12 @@ def superseded_packs(project: Project, places: Iterable[Place]) -> list[str]:
         if folder in current:
             continue
         uris = (storage.join(folder, path) for path in paths if path.startswith((PACKS, HELD_OUT)))
-        if MANIFEST not in paths or any(_contains_any(uri, forgotten) for uri in uris):
+        if MANIFEST not in paths or any(contains_any(uri, forgotten) for uri in uris):
             found.append(folder)
     return found
 
 
-def _contains_any(uri: str, ids: pa.Array) -> bool:
+def contains_any(uri: str, ids: pa.Array) -> bool:
     """Return whether a file of packs contains any of the sample ids. The file is read in small batches."""
     with storage.open_input(uri) as stream:
         columns = ["documents.list.element.sample_id"]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import cached_property
 
 from nextscale.assets.compat.legacy_outputs import is_stand_in
 from nextscale.assets.compat.record_names import list_legacy_names, upgrade_record_name
@@ -40,6 +41,17 @@ class LineageOutputs:
     def curated(self) -> list[Place]:
         """The outputs of the curation stages, and the samples that were generated for replay."""
         return [place for place in self.places if place.asset.group.startswith(("curation_", "replay"))]
+
+    def lacks_inputs(self, place: Place) -> bool:
+        """Return whether an output's curated inputs are all gone, so that its records' lineage starts there.
+
+        An interrupted `clean` leaves such outputs, and so did the `clean` of earlier releases.
+        """
+        return not is_first(place) and self._folders.isdisjoint(input_folders(place))
+
+    @cached_property
+    def _folders(self) -> set[str]:
+        return {place.folder for place in self.curated}
 
     def made(self, group: str) -> list[Place]:
         """Return the outputs of all assets in a group, such as `training`."""

@@ -133,7 +133,7 @@ def _find_by_name(home: LineageOutputs, texts: Sequence[str]) -> Iterator[Hit]:
 
 def _find_by_name_suffix(home: LineageOutputs, texts: Sequence[str]) -> Iterator[Hit]:
     """Yield the catalogue rows of the records whose file name or member name is one of the texts."""
-    for stage in filter(is_first, home.curated):
+    for stage in (one for one in home.curated if is_first(one) or home.lacks_inputs(one)):
         for row in _rows(stage, "source", Ending(texts)):
             names = video_names(row["source"])
             yield (
@@ -151,25 +151,33 @@ def video_names(record: str) -> set[str]:
 def _samples(home: LineageOutputs, texts: Sequence[str], hits: Iterable[Hit]) -> dict[str, set[int]]:
     """Collect the sample ids of the matching rows for each text.
 
-    A text's rows must all come from one record, or from one video.
+    A text's rows must all come from one record, or from one video. A record whose source has moved has
+    several locations with the same content.
 
     Raises:
         UserError: a text refers to several records.
     """
     found: dict[str, set[int]] = {text: set() for text in texts}
-    records: dict[str, set[str]] = {text: set() for text in texts}
+    contents = {text: defaultdict[str, set[object]](set) for text in texts}
     for stage, row, meant in hits:
         for text in meant:
             found[text].add(row["sample_id"])
             if is_first(stage):
-                records[text].add(video_of(home.record(stage, row["source"])))
-    for text, several in records.items():
-        _refuse_ambiguous(text, sorted(several), "records have this name")
+                location = video_of(home.record(stage, row["source"]))
+                contents[text][location] |= {(video_of(row["source"]), one) for one in _identify_content(row)}
+    for text, several in contents.items():
+        if several and not set.intersection(*several.values()):
+            _refuse_ambiguous(text, sorted(several), "records have this name")
     return found
 
 
+def _identify_content(row: Row) -> list[object]:
+    """Return a row's sample id, and the checksums of its files, which survive a change of its texts."""
+    return [row["sample_id"], *([str(row["sha256"])] if row.get("sha256") else [])]
+
+
 def _rows(stage: Place, column: str, condition: Condition) -> Iterator[Row]:
-    return catalogue_rows(stage, {column: condition}, ["sample_id", "source", "stage"])
+    return catalogue_rows(stage, {column: condition}, ["sample_id", "source", "stage", "sha256"])
 
 
 def _refuse_ambiguous(text: str, found: list[str], what: str) -> None:

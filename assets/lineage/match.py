@@ -60,18 +60,18 @@ class Among:
 
 
 class Showing:
-    """A condition on a list of images, which matches if one of them has a given checksum."""
+    """A condition on a list of images, which matches if one of them has one of some checksums."""
 
-    def __init__(self, checksum: str) -> None:
-        self._checksum = checksum
+    def __init__(self, *checksums: str) -> None:
+        self._checksums = pa.array(checksums, pa.string())
 
     def may_hold(self, _low: Any, _high: Any) -> bool:
         """Return True, because a column of lists has no minimum and maximum."""
         return True
 
     def passes(self, values: pa.Array) -> pa.Array:
-        """Return a boolean mask of the lists that have the image."""
-        found = pc.equal(pc.list_flatten(values).field("sha256"), self._checksum)
+        """Return a boolean mask of the lists that have such an image."""
+        found = pc.is_in(pc.list_flatten(values).field("sha256"), self._checksums)
         rows = pc.list_parent_indices(values).filter(found)
         return pc.is_in(pa.array(range(len(values)), pa.int64()), rows.cast(pa.int64()))
 

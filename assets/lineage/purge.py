@@ -14,20 +14,32 @@ import tarfile
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Sequence
 from dataclasses import replace
+from itertools import chain
 
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from nextscale.assets.home.images.moving import release_outputs, release_unindexed_tars, remove_documents
+from nextscale.assets.home.images.contents import list_sizes
+from nextscale.assets.home.images.dropping import remove_documents
+from nextscale.assets.home.images.moving import release_unindexed_tars, share_outputs
+from nextscale.assets.home.images.references import locate_output
 from nextscale.assets.home.locate import Place
+from nextscale.assets.lineage.by_content import (
+    IMPORTED_RECORDS,
+    Takedowns,
+    find_names,
+    find_rows_with_files,
+    has_binary_data,
+    is_binary,
+    iter_curated_tars,
+)
 from nextscale.assets.lineage.home import input_folders
 from nextscale.infra.families import SOURCE_SPECS
 from nextscale.infra.files import storage
 from nextscale.infra.files.checked_tars import open_checked_tar
 from nextscale.infra.outputs.catalogue import CATALOGUE, count_rows
-from nextscale.infra.outputs.document import format_id
 from nextscale.infra.outputs.manifest import MANIFEST, FileEntry, Output, read_table
-from nextscale.jobs.common.formats.tar_index import INDEX, with_suffix
+from nextscale.jobs.common.formats.tar_index import INDEX, PURGED, with_suffix
 from nextscale.jobs.curate.forgotten import REASON
 from nextscale.jobs.ingest.sources.fetched import pictures_tar
 from nextscale.jobs.ingest.sources.shards import publish_shards, read_shards
@@ -36,69 +48,85 @@ _READS_SOURCE = ("/imported", "/fetched", *(source.measuring_stage for source in
 _KEPT_COLUMNS = ("sample_id", "source", "shard", "part", "subset", "attempts", "tar", "member")
 """The catalogue columns that a purged row keeps. Its other columns are cleared."""
 
-_PURGED = ".purged"
-"""The suffix of a tar without its purged documents. It serves earlier models' pages, and no job reuses it."""
-
 _OUTPUT = re.compile(r".+?/[0-9a-f]{16}(?=/)")
 
 
-def purge(home: str, places: Sequence[Place], ids: Collection[int]) -> tuple[list[Place], set[str]]:
-    """Delete the images, thumbnails, embeddings and tokens of some samples, and the previews that show them.
+def purge(home: str, places: Sequence[Place], takedowns: Takedowns) -> tuple[list[Place], set[str]]:
+    """Delete the images, thumbnails, embeddings and tokens of forgotten samples, and the previews of them.
 
-    The bytes of shared images stay in `shared-images/` until the caller has run `compact_images`.
+    The bytes of images stay in `shared-images/` until the caller has rewritten its tars. Unfinished outputs
+    are also left to the caller.
 
     Args:
-        places: all outputs of the home, in dependency order.
+        places: all finished outputs of the home, in dependency order.
 
     Returns:
         The outputs that contained or showed the samples, and the folders of the outputs that are now
         incomplete.
     """
-    release_unindexed_tars(home)  # `_strip` would delete them.
-    wanted = pa.array(ids, pa.uint64())
-    names = {place.folder: _names_in(place, wanted) for place in places}
+    release_unindexed_tars(home)  # `_strip_tars` would delete them.
+    names = {
+        place.folder: _names_in(place, takedowns.ids) | _find_imports(place, takedowns) for place in places
+    }
     for place in (place for place in reversed(places) if place.asset.key.endswith(_READS_SOURCE)):
         # An imported record's id is not a hash of its content, so pass its name upstream instead.
         for folder in names.keys() & input_folders(place):
             names[folder] |= names[place.folder]
+    tars = iter_curated_tars(storage.join(home, "curated"))
+    with_documents = {locate_output(one.uri) for one in tars if takedowns.select_documents(one)}
+    holding = {
+        place.folder
+        for place in places
+        if names[place.folder] or place.folder in with_documents or _has_binary_data(place, takedowns)
+    }
     touched, incomplete = dict[str, Place](), set[str]()
+    # The previews go first, because a repeated purge may not recognise an output that is already stripped.
     for place in places:
+        is_derived = not place.asset.partitioning.startswith("drop") and touched.keys() & input_folders(place)
+        if place.folder in holding or is_derived:
+            touched[place.folder] = place
+            _remove_previews(place)
+    for place in (one for one in places if one.folder in holding):
         if names[place.folder] and place.asset.key.endswith(_READS_SOURCE):
             _reject(place, pa.array(names[place.folder], pa.string()))
-        elif names[place.folder]:
-            _strip(place, wanted)
+        else:
+            _strip_tables(place, takedowns.ids)
             incomplete.add(place.folder)
-        elif place.asset.partitioning.startswith("drop") or touched.keys().isdisjoint(input_folders(place)):
-            continue
-        touched[place.folder] = place
-        _remove_previews(place)
     # These evaluations copy the images and texts of their examples, and are quick to build again.
     for place in (
         one for one in touched.values() if one.asset.job.endswith(("families.run:run", "overview.run:run"))
     ):
+        storage.remove(storage.join(place.folder, MANIFEST))
         storage.remove(place.folder)
-    stages = storage.list_folders(storage.join(home, "evals"))
-    evaluations = [f"evals/{stage}/{name}" for stage in stages for name in ("families", "overview")]
-    remove_unfinished(home, "curated", "tokens", *evaluations)
-    remove_documents(home, set(map(format_id, ids)))
+    _strip_tars(home, with_documents & touched.keys(), takedowns.keys)
     # The entries in this cache are named by a hash of their pixels, so they cannot be looked up by id.
     storage.remove(storage.join(home, "cache", "latents-1"))
     return list(touched.values()), incomplete
 
 
-def remove_unfinished(home: str, *areas: str) -> None:
-    """Delete the unfinished outputs in some folders of the home, except downloads.
+def find_unfinished(home: str, *areas: str) -> list[str]:
+    """Return the unfinished outputs in some folders of the home, except downloads and imports.
 
-    A job would otherwise resume these outputs with the records that it had already read.
+    A takedown deletes these outputs, because a job would resume them with the records that it had read.
     """
-    for area in areas:
-        uris = {file.uri for file in storage.list_files(storage.join(home, area))}
-        paths = {found[0] for uri in uris if (found := _OUTPUT.match(uri.removeprefix(f"{home}/")))}
-        folders = (storage.join(home, path) for path in paths if "/fetched/" not in path)
-        unfinished = [one for one in folders if storage.join(one, MANIFEST) not in uris]
-        release_outputs(home, unfinished)
-        for folder in unfinished:
-            storage.remove(folder)
+    uris = list_sizes(*(storage.join(home, area) for area in areas))
+    paths = {found[0] for uri in uris if (found := _OUTPUT.match(uri.removeprefix(f"{home}/")))}
+    folders = (storage.join(home, one) for one in paths if not re.search("/(fetched|imported)/", one))
+    return sorted(one for one in folders if storage.join(one, MANIFEST) not in uris)
+
+
+def _find_imports(place: Place, takedowns: Takedowns) -> set[str]:
+    """Return the names of the records of a plug-in that have a forgotten file. Their ids do not show that."""
+    paths = place.manifest.paths(IMPORTED_RECORDS) if place.manifest else []
+    uris = (storage.join(place.folder, path) for path in paths)
+    return set[str]().union(*(find_rows_with_files(uri, takedowns.checksums) for uri in uris))
+
+
+def _has_binary_data(place: Place, takedowns: Takedowns) -> bool:
+    """Return whether an output has data of a forgotten sample, which its catalogue may not list."""
+    is_searched = place.manifest and place.asset.area.startswith(("curated/", "tokens/"))
+    paths = place.manifest.paths(".parquet") if place.manifest and is_searched else []
+    return any(has_binary_data(storage.join(place.folder, path), takedowns.ids) for path in paths)
 
 
 def _names_in(place: Place, ids: pa.Array) -> set[str]:
@@ -181,22 +209,31 @@ def _remove_downloads(output: Output, ledger: pa.Table) -> Iterable[FileEntry]:
     yield publish_shards(output, [replace(one, records=kept[one.name]) for one in read_shards(output.uri)])
 
 
-def _strip(place: Place, ids: pa.Array) -> None:
-    """Delete the samples from an output's tables, and from its tars that have no index.
-
-    Catalogues keep these rows, but their binary columns are cleared.
-    """
-    assert place.manifest is not None
-    output, keys = Output(place.folder), set(map(format_id, ids.to_pylist()))
-    for path, table, chosen in _tables(place, "sample_id", ids):
+def _strip_tables(place: Place, ids: pa.Array) -> None:
+    """Delete the samples from an output's tables. Catalogues keep the rows, without their binary columns."""
+    output = Output(place.folder)
+    # A table without sample ids, such as that of a clip's motion, names its records instead.
+    by_name = _tables(place, "source", pa.array(find_names(place.folder, ids), pa.string()))
+    unnumbered = (
+        found
+        for found in by_name
+        if "sample_id" not in found[1].column_names
+        and any(is_binary(field.type) for field in found[1].schema)
+    )
+    for path, table, chosen in chain(_tables(place, "sample_id", ids), unnumbered):
         if "status" in table.column_names:
-            binary = [field.name for field in table.schema if pa.types.is_binary(field.type)]
+            binary = [field.name for field in table.schema if is_binary(field.type)]
             output.publish_table(path, _with_values(table, chosen, dict.fromkeys(binary)))
         else:
             output.publish_table(path, table.filter(pc.invert(chosen)))
-    for path in place.manifest.paths(".tar"):
-        if not _has_index(place.folder, path) and (stored := find_stored_tar(place.folder, path)):
-            _strip_tar(storage.join(place.folder, stored), storage.join(place.folder, path + _PURGED), keys)
+
+
+def _strip_tars(home: str, folders: Collection[str], keys: Collection[str]) -> None:
+    """Delete the documents with some hex ids from finished outputs, which then have no plain tars."""
+    share_outputs(home, folders)
+    for uri in (one for one in list_sizes(*folders) if one.endswith((".tar", PURGED))):
+        _strip_tar(uri, uri.removesuffix(PURGED) + PURGED, keys)
+    remove_documents(home, keys)
 
 
 def _has_index(folder: str, path: str) -> bool:
@@ -207,19 +244,22 @@ def find_stored_tar(folder: str, path: str) -> str | None:
     """Return the path of an output's tar, or of what a purge has left of it, or None if both are missing."""
     if _has_index(folder, path):
         return path
-    return next((one for one in (path, path + _PURGED) if storage.exists(storage.join(folder, one))), None)
+    return next((one for one in (path, path + PURGED) if storage.exists(storage.join(folder, one))), None)
 
 
-def _strip_tar(uri: str, purged: str, keys: set[str]) -> None:
-    """Replace a tar that has one of the sample ids `keys` by the file `purged`, with its other documents."""
+def _strip_tar(uri: str, purged: str, keys: Collection[str]) -> None:
+    """Replace a tar that has no index by the file `purged`, without the documents with the hex ids `keys`."""
     buffer = io.BytesIO()
-    with storage.open_input(uri) as stream, open_checked_tar(stream) as tar:
-        others = [one for one in tar.getmembers() if one.name.partition(".")[0] not in keys]
-        if len(others) == len(tar.getmembers()):
-            return
-        with tarfile.open(fileobj=buffer, mode="w") as rest:
-            for member in (one for one in others if one.isreg()):
+    try:
+        with (
+            storage.open_input(uri) as stream,
+            open_checked_tar(stream) as tar,
+            tarfile.open(fileobj=buffer, mode="w") as rest,
+        ):
+            for member in (one for one in tar if one.isreg() and one.name.partition(".")[0] not in keys):
                 rest.addfile(member, tar.extractfile(member))
+    except tarfile.TarError:
+        return  # The check after the purge names the damaged file.
     storage.publish_bytes(purged, buffer.getvalue())
     if uri != purged:
         storage.remove(uri)

@@ -36,7 +36,7 @@ def find_file_records(home: LineageOutputs, text: str) -> FileRecords:
     """Return the records of the file that a path names, either in full or below a source's folder."""
     stages = {one.measuring_stage for one in SOURCE_SPECS.values()}
     places = [place for place in home.curated if place.asset.key in stages]
-    if (location := _locate_file(home, text)) is None:
+    if (location := locate_file(home, text)) is None:
         return FileRecords({})
     stem, ending = split(location)
     if ending in PICTURES:
@@ -55,7 +55,7 @@ def find_file_records(home: LineageOutputs, text: str) -> FileRecords:
     return FileRecords(_name_records(beside or [hit for one, hit in located if nearby == {one}]))
 
 
-def _locate_file(home: LineageOutputs, text: str) -> str | None:
+def locate_file(home: LineageOutputs, text: str) -> str | None:
     """Return the location of the only existing file in a source that a path stands for, or None."""
     if ".." in text.split("/") and not storage.is_absolute(text):
         text = storage.absolute(text)

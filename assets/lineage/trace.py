@@ -15,6 +15,7 @@ from nextscale.assets.lineage.checkpoints import TRAINING, Checkpoint, checkpoin
 from nextscale.assets.lineage.embedded_images import EmbeddedImage
 from nextscale.assets.lineage.home import LineageOutputs, catalogue_rows, files, input_folders
 from nextscale.assets.lineage.identify import as_pack, find_samples, require_found
+from nextscale.assets.lineage.loose_files import LooseFile
 from nextscale.assets.lineage.match import Among, Row, matching
 from nextscale.assets.pack.packing import HELD_OUT, PACKS
 from nextscale.assets.partitions import level_of
@@ -90,6 +91,8 @@ class RecordTrace:
     documents: Sequence[DocumentTrace]
     embedded: Sequence[EmbeddedImage] = ()
     """The images inside the records that are the cause of a takedown."""
+    files: Sequence[LooseFile] = ()
+    """The image files of a takedown that were found by their bytes, or that no measuring stage lists."""
 
 
 @dataclass(frozen=True)

@@ -123,7 +123,7 @@ class ForgottenImages:
         keys = self._siblings.keys() & compute_keys(row) if self._siblings else ()
         if any(row["sample_id"] not in self._siblings[key] for key in keys):
             return True
-        if self._spans and self._overlaps_clip(row):
+        if self._spans and self.overlaps_clip(row):
             return True
         return bool(row.get("sha256") and row.get("luminance")) and self.has_copy(row)
 
@@ -140,7 +140,7 @@ class ForgottenImages:
         like = (self._looks.first_like(own, 0, one, _MAX_COLOUR_DIFFERENCE) for one in near[:, None])
         return [int(at) for at, found in zip(near, like, strict=True) if found is not None]
 
-    def _overlaps_clip(self, row: Mapping[str, Any]) -> bool:
+    def overlaps_clip(self, row: Mapping[str, Any]) -> bool:
         """Return whether a row is a video clip that shares some time with a forgotten clip of its video."""
         clip = _CLIP.fullmatch(row.get("source") or "") if "end" in row else None
         if clip is None:

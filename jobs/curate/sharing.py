@@ -1,18 +1,18 @@
-"""Open the output of a job that writes documents, with the stored images that its tars may refer to."""
+"""Open and finish the output of a job that writes documents, whose tars may refer to stored images."""
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import Any
 
 from nextscale.infra.files import storage
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.outputs.catalogue import Counts
-from nextscale.infra.outputs.manifest import FileEntry, Output, Receipt, digest, find_manifest
+from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, Receipt, digest, find_manifest
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.formats.known_images import KnownImages, add_index, read_indexes
 from nextscale.jobs.common.formats.tar_index import INDEX, find_damaged, with_suffix
-from nextscale.jobs.common.formats.tar_writer import SMALL_TAR_BYTES, SharingOutput
+from nextscale.jobs.common.formats.tar_writer import SMALL_TAR_BYTES, SharingOutput, share_whole_tars
 from nextscale.jobs.common.runtime.units import Unit, run_units
 
 SMALL_DATASET_BYTES = 8 << 20
@@ -37,6 +37,13 @@ def open_output(spec: JobSpec[Any], report: Reporter) -> Output:
         identities, images = images.identities, KnownImages()
         images.identities = identities
     return SharingOutput(spec.output, images, min_tar)
+
+
+def commit_documents(
+    spec: JobSpec[Any], files: Iterable[FileEntry], counts: Counts, metadata: dict[str, Any]
+) -> Manifest:
+    """Write the manifest of an output from `open_output`, whose tars are then all whole or all shared."""
+    return commit(spec, share_whole_tars(Output(spec.output), list(files)), counts, metadata)
 
 
 def _list_tars_to_restore(folder: str) -> list[str]:

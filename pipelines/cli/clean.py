@@ -56,6 +56,15 @@ def clean(
             help="Rewrite every shared tar with an unused image, not only the mostly unused tars.",
         ),
     ] = False,
+    delete_last_copies: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--delete-last-copies",
+            help="Also remove the unneeded records of this source, although it cannot be read now "
+            "and the home may have their last copies. Name the source's folder. Can be repeated.",
+            metavar="SOURCE",
+        ),
+    ] = None,
 ) -> None:
     """Show a home's disk usage, and delete the outputs that nothing needs, after confirmation.
 
@@ -64,6 +73,9 @@ def clean(
     needs. A model that `nextscale label --pin` has pinned is never removed, and neither are its checkpoints.
     Images that outputs share stay as long as any kept output uses them. The latents that a GPU has cached are
     removed, and so are the Dagster runs of removed outputs.
+
+    While a source cannot be read, as on an unplugged disk, the home keeps its last copy of each of that
+    source's records, with every option except `--delete-last-copies`.
 
     A removed model no longer appears in any record's lineage, even if you have exported it. If the command is
     interrupted, run it again.
@@ -87,7 +99,13 @@ def clean(
         if not dry_run:
             disk_usage.require_idle(workspace)
         return plan_cleaning(
-            resume(home), named, stale=stale, checkpoints=checkpoints, prune=prune_images, compact=compact
+            resume(home),
+            named,
+            stale=stale,
+            checkpoints=checkpoints,
+            prune=prune_images,
+            compact=compact,
+            given_up=delete_last_copies or (),
         )
 
     shown = None
@@ -101,15 +119,24 @@ def clean(
         plan = survey()
         if shown is None:
             _show(workspace.home, plan)
-        elif (plan.folders, plan.pruning) != (shown.folders, shown.pruning):
+        elif (plan.folders, plan.pruning, plan.unreadable) != (
+            shown.folders,
+            shown.pruning,
+            shown.unreadable,
+        ):
             raise UserError(
                 "the home has changed since the list was made", workspace.home, "Run the command again"
             )
         if stale:
             _pin_best(workspace.home, plan.models, plan.folders)
-        plan.apply()
+        failure = plan.apply()
         _trim_history(workspace)
-    if not plan.is_empty:
+    if failure:
+        print(
+            "removed what nothing needs, but the disk has no room to rewrite some shared tars. Free the size "
+            "of one tar, and run the command again"
+        )
+    elif not plan.is_empty:
         print(f"removed {_size(plan.freed)}")
 
 
@@ -170,9 +197,8 @@ def _show(home: str, plan: CleaningPlan) -> None:
         rows[model.title, "pinned" if model.label.pinned else state].append(model.place.folder)
     for folder in sorted(usage.outputs.keys() - {model.place.folder for model in models}):
         area, name, *_ = folder.removeprefix(f"{home}/").split("/")
-        rows[
-            f"{area}/{name}" if area == "checkpoints" else area, "stale" if folder in folders else "needed"
-        ].append(folder)
+        state = "stale" if folder in folders else "last copy" if folder in plan.last_copies else "needed"
+        rows[f"{area}/{name}" if area == "checkpoints" else area, state].append(folder)
     for (name, state), some in rows.items():
         going = [one for one in folders if any(f"{one}/".startswith(f"{output}/") for output in some)]
         sizes = usage.of(some), sum(map(usage.of_checkpoints, some)), plan.measure_freed(going)
@@ -188,6 +214,9 @@ def _show(home: str, plan: CleaningPlan) -> None:
         )
     if plan.unfinished:
         print(f"curated data and tokens stay until {plan.unfinished} is finished; its job may be running")
+    for source in plan.unreadable:
+        print(f"{source.describe()}, so the home keeps the last copies of its records")
+        print(f"to remove them anyway, add: {source.format_options()}")
     if plan.pruning[0]:
         print(f"outputs that give up the images that have left the dataset: {len(plan.pruning[0]):,}")
     total = _size(usage.of(usage.outputs) + images.outside_outputs)

@@ -22,6 +22,7 @@ if TYPE_CHECKING:
     from nextscale.assets.lineage.forget import Copy
     from nextscale.assets.lineage.trace import RecordTrace
     from nextscale.assets.planner.plan import StageResult
+    from nextscale.pipelines.workspace.cleanup.purge import PurgeResult
     from nextscale.pipelines.workspace.home import Workspace
 
 
@@ -36,7 +37,7 @@ class Done:
     """The reason why each stage is waiting to be repacked, for stages whose tokens are not up to date."""
     failed: dict[str, Exception] = field(default_factory=dict)
     """The error of each stage that could not be repacked."""
-    purged: list[str] = field(default_factory=list)
+    purge: PurgeResult | None = None
 
 
 def forget(
@@ -58,6 +59,14 @@ def forget(
             "--purge", help="Also delete all forgotten images from the home; this cannot be undone."
         ),
     ] = False,
+    delete_versions: Annotated[
+        bool,
+        typer.Option(
+            "--delete-versions",
+            help="With --purge, in a bucket with versioning: also delete the old versions of all of the "
+            "home's images, tokens and packs, including those of other records.",
+        ),
+    ] = False,
 ) -> None:
     """Take records down: remove them, and everything made from them, from all current and future packs.
 
@@ -72,7 +81,9 @@ def forget(
 
     Nothing is retrained. The command lists the checkpoints that saw the documents, and the outputs of
     curation and extraction that still contain them. With `--purge`, it also deletes the images, thumbnails
-    and tokens from those outputs, and the next `nextscale run` curates without them.
+    and tokens from those outputs, and the next `nextscale run` curates without them. A purge finds an
+    image by its bytes, so the path of any copy of the file works too. It then searches the home again, and
+    exits with 1 if a copy remains.
 
     If the command is interrupted, run it again. If a stage cannot be repacked, its old packs are deleted
     anyway; the command says why and exits with 1.
@@ -88,8 +99,11 @@ def forget(
     from nextscale.assets.lineage.stale_outputs import home_with_stale_outputs
     from nextscale.jobs.curate.pictures.stored_copies import find_altered_copies
     from nextscale.pipelines.workspace.cleanup.disk_usage import require_idle
+    from nextscale.pipelines.workspace.cleanup.purge import check_purge, purge_home
     from nextscale.pipelines.workspace.home import resume
 
+    if delete_versions and not purge:
+        raise UserError("needs --purge", "--delete-versions", "Add --purge, or leave the option out")
     workspace = resume(home)
     if purge and not dry_run:
         require_idle(workspace)
@@ -107,40 +121,54 @@ def forget(
             _print_plan(plan, entries, copies, purge)
             _print_reads(plan, workspace.home)
         if not dry_run and (yes or ask_confirmation("Forget them and rebuild the packs?", "forget", as_json)):
-            done = _forget(workspace, instance, entries, purge)
+            done = Done(_list_takedowns(workspace, plan, entries))
+            done.purge = purge_home(workspace, instance) if purge else None
+            _repack(workspace, instance, done)
+    if done and done.purge:
+        check_purge(workspace, done.purge, deletes_versions=delete_versions)
     if as_json:
         print(json.dumps(_to_json(workspace, plan, entries, copies, done)))
     elif done:
         _print_outcome(done, workspace, entries)
     if done:
+        _require_purged(done.purge, workspace.home)
         _require_packed(done)
 
 
-def _forget(
-    workspace: Workspace, instance: DagsterInstance, entries: Sequence[Forgotten], purge: bool
-) -> Done:
-    """Add the entries to the forget list, repack every stage that was ever packed, and delete the old packs.
+def _list_takedowns(workspace: Workspace, plan: RecordTrace, entries: Sequence[Forgotten]) -> int:
+    """Add the entries to the home's list of forgotten documents, and return the number of new ones.
 
-    The list is written first, so that no later pack holds the documents whatever happens next. A failure in
-    one stage stops neither the other stages nor the removal of old packs.
+    This comes first, so that no later pack holds the documents whatever happens next.
     """
     from nextscale.assets.home.forgotten import add_forgotten
+    from nextscale.assets.home.forgotten_checksums import add_checksums
     from nextscale.assets.home.forgotten_images import SCORED, update_signatures
+    from nextscale.assets.lineage.by_content import iter_curated_tars, list_shown_images
+    from nextscale.assets.lineage.purge import find_unfinished
+    from nextscale.pipelines.workspace.cleanup.removal import remove_outputs
+
+    home = workspace.home
+    workspace.remember_outputs()
+    new = add_forgotten(home, entries)
+    update_signatures(home, {file.image_id: file.sha256 for file in plan.files})
+    tars = iter_curated_tars(*sorted({one.fate.place.folder for one in plan.documents}))
+    add_checksums(home, list_shown_images(tars, {entry.sample_id for entry in entries}))
+    remove_outputs(home, find_unfinished(home, *(f"curated/{key}" for key in SCORED)))
+    return new
+
+
+def _repack(workspace: Workspace, instance: DagsterInstance, done: Done) -> None:
+    """Repack every stage that was ever packed, delete the old packs, and add the outcome to `done`.
+
+    A failure in one stage stops neither the other stages nor the removal of old packs.
+    """
     from nextscale.assets.home.history.removed_packs import keep_lineage
     from nextscale.assets.home.locate import NotReadyError, all_places, current_drops
     from nextscale.assets.lineage.forget import packed_stages, remove_packs, superseded_packs
     from nextscale.assets.lineage.home import input_folders
-    from nextscale.assets.lineage.purge import remove_unfinished
     from nextscale.assets.planner.plan import materialize_stale
     from nextscale.pipelines.api.views import make_view
-    from nextscale.pipelines.workspace.cleanup.purge import purge_home
 
-    workspace.remember_outputs()
-    done = Done(add_forgotten(workspace.home, entries))
-    update_signatures(workspace.home)
-    remove_unfinished(workspace.home, *(f"curated/{key}" for key in SCORED))
-    if purge:
-        done.purged = purge_home(workspace, instance)
     with make_view() as view:
         project = workspace.project(view.watch)
         for stage in packed_stages(project):
@@ -160,7 +188,21 @@ def _forget(
             with suppress(OSError, UserError):  # Neither a full disk nor a damaged file may stop a takedown.
                 keep_lineage(folder)
         remove_packs(folder)
-    return done
+
+
+def _require_purged(purge: PurgeResult | None, home: str) -> None:
+    """Raise a `UserError` if a purge has left a copy of a forgotten image, or old versions in a bucket."""
+    if purge and purge.copies:
+        uri, advice = next(iter(purge.copies.items()))
+        others = f", and in {len(purge.copies) - 1:,} more files" if len(purge.copies) > 1 else ""
+        raise UserError(
+            f"the purge is incomplete: a copy may remain here{others}", uri, f"This file {advice}"
+        )
+    if purge and purge.old_versions:
+        count = len(purge.old_versions)
+        what = f"the purge is incomplete: the bucket keeps {count:,} old versions of files with image data"
+        fix = "Repeat the command with --delete-versions, or let a lifecycle rule expire noncurrent versions"
+        raise UserError(what, home, fix)
 
 
 def _require_packed(done: Done) -> None:
@@ -230,9 +272,8 @@ def _print_outcome(done: Done, workspace: Workspace, entries: Sequence[Forgotten
     from nextscale.assets.home.forgotten import LIST
 
     print(f"added to the list of forgotten documents: {done.new:,} ({workspace.home}/{LIST})")
-    if done.purged:
-        again = "`nextscale run` curates without them, and retrains the models that saw the curated images"
-        print(f"purged from {len(done.purged):,} outputs; {again}. Your source still has its files")
+    if done.purge:
+        _print_purge(done.purge)
     for folder in done.removed:
         print(f"removed: {folder}")
     for stage, why in done.waiting.items():
@@ -241,6 +282,27 @@ def _print_outcome(done: Done, workspace: Workspace, entries: Sequence[Forgotten
         print(f"{stage} was not repacked: {error}")
     if saw := {folder for entry in entries for folder in entry.checkpoints}:
         print(f"checkpoints that saw them: {len(saw):,}; `nextscale run` retrains those of the recipe")
+
+
+def _print_purge(purge: PurgeResult) -> None:
+    """Print the outputs that a purge has changed, and the result of the search that followed it."""
+    if purge.folders:
+        again = "`nextscale run` curates without them, and retrains the models that saw the curated images"
+        print(f"purged from {len(purge.folders):,} outputs; {again}. Your source still has its files")
+    for source in purge.unreadable if purge.unused_images else ():
+        print(
+            f"{source.describe()}, so {purge.unused_images:,} unused images stay as last copies. A cropped "
+            f"or blurred copy among them is not recognised; to remove them all: nextscale clean --compact "
+            f"{source.format_options()}"
+        )
+    if purge.deleted_versions:
+        print(f"deleted old versions in the bucket: {purge.deleted_versions:,}")
+    if purge.versions_error:
+        print(f"old versions may remain, because they could not be listed: {purge.versions_error}")
+    for uri, advice in purge.copies.items():
+        print(f"may still have a copy: {uri} {advice}")
+    if not (purge.copies or purge.old_versions):
+        print("searched the home again, and found no copy")
 
 
 def _to_json(
@@ -263,7 +325,9 @@ def _to_json(
         "new": did.new,
         "made": [result.asset for result in did.made if not result.reused],
         "removed": did.removed,
-        "purged": did.purged,
+        "purged": did.purge.folders if did.purge else [],
+        "remaining": did.purge.copies if did.purge else {},
+        "old_versions": len(did.purge.old_versions) if did.purge else 0,
         "waiting": did.waiting,
         "failed": {stage: str(error) for stage, error in did.failed.items()},
     }

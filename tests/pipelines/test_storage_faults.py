@@ -10,7 +10,7 @@ from tests.pipelines.test_image_sharing import write_photos
 from tests.pipelines.test_unified import call
 from tests.unified_inputs import as_options
 
-pytestmark = pytest.mark.usefixtures("ray_session")
+pytestmark = [pytest.mark.core, pytest.mark.usefixtures("ray_session")]
 
 TRAINING = {"steps": 2, "workers": 1, "packs_per_step": 2, "warmup_steps": 1}
 TOKENIZER = {"pixel.steps": 2, "batch_size": 2, "min_psnr": 0.01, "min_codebook_use": 0.0001}

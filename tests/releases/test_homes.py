@@ -15,7 +15,7 @@ import pyarrow.parquet as pq
 import pytest
 from fastapi.testclient import TestClient
 from PIL import Image
-from tests.jobs.web_pages import make_text
+from tests.jobs.web_pages import make_image, make_text
 from tests.pipelines.pages.test_pages import addresses, visit
 from tests.published import DINOV2, require_model
 from tests.releases.old_homes import (
@@ -103,6 +103,7 @@ def raise_version(monkeypatch, module, **fields):
 
 
 @pytest.mark.parametrize("old", RELEASES, indirect=True)
+@pytest.mark.core
 def test_a_finished_home_opens_and_no_stored_file_changes(old):
     theirs = (old.home / "recipes/current.yaml").read_text()
     stored, outputs, kept = old.files(), old.status(), KEPT_IMAGES[old.release]
@@ -169,6 +170,7 @@ def test_a_finished_home_opens_and_no_stored_file_changes(old):
         ("0.7.0", "20; ['t2i', 'web']; first; (32, 32)"),
     ],
 )
+@pytest.mark.core
 def test_a_program_prints_what_it_printed_with_its_release(open_project, capfd, release, printed):
     """`test_old_names.py` runs those of 0.1.0."""
     open_project(release)
@@ -319,6 +321,7 @@ def test_a_home_of_pages_keeps_its_corrections_its_takedown_and_its_continued_mo
 
 
 @pytest.mark.parametrize("release", RELEASES[7:])
+@pytest.mark.core
 def test_a_home_keeps_its_shared_images_its_sharded_checkpoint_and_its_current_model(open_project, release):
     old, home = open_project(release), SHARED[0]
     assert all(one["reused"] for one in old.json("run", "--select=t2i/captioned", home)["assets"])
@@ -343,6 +346,43 @@ def test_a_home_keeps_its_shared_images_its_sharded_checkpoint_and_its_current_m
     old("generate", "rose", "--model=shared-exported", "-o", "exported.png")
     old("continue", "--steps=1", home)
     assert "continuing from step" in old.said
+
+
+def list_stored_photos():
+    """Return the numbers of the photos of `shared-home` whose bytes are in any of its files."""
+    data = b"".join(path.read_bytes() for path in Path("shared-home").rglob("*") if path.is_file())
+    return {number for number in range(28) if make_image(200 + number) in data}
+
+
+@pytest.mark.parametrize("is_plugged", [True, False])
+@pytest.mark.core
+def test_a_purge_is_complete_in_a_home_that_0_7_has_updated_and_cleaned(open_project, is_plugged):
+    """That release has removed the scores of the model's data, in which photo 2 has an earlier caption."""
+    old, home = open_project("0.7.0"), SHARED[0]
+    old("run", "--select=t2i/captioned,web/corrected", home)
+    before = list_stored_photos()
+    assert {2, 3} <= before
+    assert "training/pretrain" in old("trace", "01.png", home)
+    if not is_plugged:
+        Path("shared").rename("unplugged")
+    assert "seen by:" in old("forget", "02.png", "--purge", "--yes", home)
+    assert list_stored_photos() == before - ({2, 3} if is_plugged else {2})
+    Path("request.png").write_bytes(make_image(200 + 9))
+    assert "found no copy" in old("forget", "request.png", "--purge", "--yes", home)
+    assert before - list_stored_photos() - {3} == {2, 9}
+    assert "training/pretrain" in old("trace", "01.png", home)
+
+
+@pytest.mark.core
+def test_clean_leaves_no_partly_shared_output_of_0_7_and_rebuilds_nothing(open_project):
+    old, home = open_project("0.7.0"), SHARED[0]
+    (folder,) = map(Path, nextscale.Project(home="shared-home").folders("t2i/captioned"))
+    assert 0 < len(list(folder.glob("data/*.tar"))) < len(list(folder.glob("data/*.index")))
+    old("clean", "--yes", home)
+    assert list(folder.glob("data/*.tar")) == []
+    assert len(list(nextscale.Project(home="shared-home").webdataset("t2i/captioned"))) == 20
+    shutil.rmtree("shared-home/dagster")  # The run then repeats the checks.
+    assert all(one["reused"] for one in old.json("run", "--select=t2i/captioned", home)["assets"])
 
 
 def browse_models(home):

@@ -25,7 +25,7 @@ from nextscale.jobs.common.recipe.merge import flatten, is_within
 from nextscale.pipelines.compat.shipped_recipes import EARLIER_RECIPES, read_earlier_recipe
 from nextscale.pipelines.workspace.recipes.drafting import SHIPPED, draft
 
-pytestmark = pytest.mark.integration
+pytestmark = [pytest.mark.integration, pytest.mark.core]
 
 QUALITY = "model.passes curation.t2i.main_subject"
 ON_A_CPU = "stages.pretrain.threads"

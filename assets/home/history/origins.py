@@ -106,6 +106,34 @@ def record(project: Project, place: Place, models: Mapping[str, str] | None = No
         storage.publish_bytes(uri, origin.model_dump_json(indent=1).encode())
 
 
+def find_replaced_inputs(project: Project, place: Place) -> set[str]:
+    """Return the input folders in a current output's record that are no longer its inputs.
+
+    An input that is built again with the same content, as after the source's files got new dates, has a new
+    folder, while the outputs after it keep theirs.
+    """
+    if not (
+        storage.exists(_uri(project.home, place.folder)) and (origin := find_origin(project, place.folder))
+    ):
+        return set()
+    return {
+        folder
+        for key, paths in origin.inputs.items()
+        if key in place.upstream
+        for path in paths
+        if (folder := storage.join(project.home, path)) not in place.upstream[key]
+    }
+
+
+def record_current_inputs(project: Project, place: Place) -> None:
+    """Make a current output's record name its current inputs, so that the replaced inputs can be deleted."""
+    if origin := find_origin(project, place.folder):
+        now = origin_of(place, project.recipe, project.home).inputs
+        inputs = {key: now.get(key, paths) for key, paths in origin.inputs.items()}
+        data = origin.model_copy(update={"inputs": inputs}).model_dump_json(indent=1).encode()
+        storage.publish_bytes(_uri(project.home, place.folder), data)
+
+
 def remember(project: Project, drops: Drops) -> None:
     """Save the provenance of a recipe's existing outputs, and then add the recipe to the home's history.
 

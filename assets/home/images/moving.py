@@ -1,4 +1,4 @@
-"""This module moves, rewrites and deletes the tars that outputs share.
+"""This module moves whole tars from their outputs to `shared-images/`, and points the indexes at them.
 
 Every function writes the new file, then points the indexes at it, and only then deletes the old file. It can
 therefore be killed at any point, and repeated. The caller must hold `lock_images`.
@@ -6,163 +6,116 @@ therefore be killed at any point, and repeated. The caller must hold `lock_image
 
 from __future__ import annotations
 
-import errno
-import math
 import os
-from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import replace
+from itertools import chain
 from pathlib import Path
 
-from nextscale.assets.home.images.references import (
-    References,
-    list_image_files,
-    list_indexed_tars,
-    locate_output,
-    read_layout,
-)
+from nextscale.assets.home.images import renaming
+from nextscale.assets.home.images.contents import list_sizes
+from nextscale.assets.home.images.references import References, list_indexed_tars, locate_output, read_layout
 from nextscale.infra.config.settings import dagster_home
-from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
-from nextscale.infra.outputs.manifest import find_manifest
+from nextscale.infra.files.full_disk import DiskFullError, is_disk_full
+from nextscale.infra.outputs.manifest import MANIFEST, find_manifest
 from nextscale.infra.system.alive import in_turn
-from nextscale.jobs.common.formats.known_images import KnownImages, add_index, read_indexes
+from nextscale.jobs.common.formats.known_images import add_index, read_indexes
 from nextscale.jobs.common.formats.tar_index import (
     DAMAGED,
-    IMAGES,
+    INDEX,
+    PURGED,
     Member,
     TarIndex,
     find_home,
+    is_intact,
     locate_image_folder,
     mark_damaged,
     with_suffix,
 )
-from nextscale.jobs.common.formats.tar_writer import plan_image_tar, store_images
+from nextscale.jobs.common.formats.tar_writer import plan_image_tar
 
 SUMMARY = "data/stored-in.json"
 """An output's cache of the sizes of the files that its indexes name. It is deleted before they change."""
 
 _LOCK = "moving-images"
 _TARS_PER_BATCH = 32
-"""The number of tars that exist twice at a time, which bounds the free space that is needed."""
+"""The largest number of tars that exist twice at a time. A batch ends earlier if the disk is full."""
 
 
 @contextmanager
 def lock_images(home: str, on_wait: Callable[[], None] = lambda: None) -> Iterator[None]:
-    """Hold the lock under which tars move. On a full disk, `clean` must work without it."""
+    """Hold the lock under which tars move, and first complete any interrupted renaming.
+
+    On a full disk, `clean` must work without the lock.
+    """
     with ExitStack() as stack:
         try:
             stack.enter_context(in_turn(Path(dagster_home(home), _LOCK), on_wait))
-        except OSError as error:
-            if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+        except (OSError, DiskFullError) as error:
+            if not is_disk_full(error):
                 raise
+        _complete_renaming(home)
         yield
 
 
 def wait_for_images(home: str, log: Callable[[str], None]) -> None:
-    """Wait until no other process is moving the home's tars."""
-    if Path(dagster_home(home), _LOCK).exists():
+    """Wait until no other process is moving the home's tars, and all indexes are valid."""
+    if Path(dagster_home(home), _LOCK).exists() or renaming.read_renamed(home):
         with lock_images(home, lambda: log("the home is being cleaned; waiting for that to finish")):
             pass
 
 
-def release_outputs(home: str, folders: Collection[str]) -> None:
-    """Move the tars that other outputs use out of some output folders, which can then be deleted."""
-    curated = {one for one in folders if one.startswith(f"{home}/curated/")}
-    if any(file.uri.endswith(".tar") for one in curated for file in storage.list_files(one)):
-        references = References(home, curated)
-        _move_tars([one for one in references.users if locate_output(one) in curated], references)
+def release_outputs(home: str, folders: Collection[str], *, keep_unused: bool = False) -> None:
+    """Move the tars that other outputs use out of some output folders, which can then be deleted.
 
-
-def compact_images(home: str, min_used: float) -> None:
-    """Delete the unused tars in `shared-images/`. Rewrite a tar if it is damaged or used below `min_used`."""
-    storage.clear_unfinished(storage.join(home, IMAGES))
-    if not (files := list_image_files(home)):
-        return
-    references = References(home)
-    _delete([one for one in files if with_suffix(one, ".tar") not in references.users])
-
-    def rewrite(uri: str) -> Sequence[Member] | None:
-        used = references.plan_rewrite(uri, math.inf if with_suffix(uri, DAMAGED) in files else min_used)
-        if used is None:
-            return None
-        data = storage.read_bytes(uri)
-        found = ((one, data[one.offset : one.offset + one.size]) for one in used)
-        intact = [(one.name, part) for one, part in found if Member.of(one.name, part).sha256 == one.sha256]
-        return store_images(uri.rpartition("/")[0], intact)
-
-    replaced = _replace_tars([one for one in files if one in references.users], references, rewrite)
-    _delete([one for one in files if with_suffix(one, ".tar") in replaced])
-
-
-def prune_images(home: str, stale: Collection[str], current: Collection[str]) -> None:
-    """Point the `stale` outputs at the images of the `current` outputs, and prune their other images.
-
-    Raises:
-        UserError: a current tar is missing or damaged, so a stale output may have the only copy of an image.
+    With `keep_unused`, their other tars move too, so that deleting the folders loses no image.
     """
-    own = _index_all(one for one in stale if find_home(f"{one}/data/") == home)
-    images = _read_current_images(current) if own else KnownImages()
-
-    def prune(member: Member) -> Member:
-        if member.is_document:
-            return member
-        if not (found := images.find(member.sha256, member.name)):
-            return Member(*member[:3])
-        # A current output may be a link into another home, whose files an index cannot name.
-        return found if str(found.tar).startswith(f"{home}/") else member
-
-    for index in read_indexes(own):
-        update_index(index, list(map(prune, index.members)))
-    references = References(home)
-    _delete([one for one in own if one not in references.users])
-    _move_tars([one for one in own if one in references.users], references)
+    curated = {one for one in folders if one.startswith(f"{home}/curated/")}
+    if tars := [uri for uri in list_sizes(*curated) if uri.endswith(".tar")]:
+        references = References(home, curated)
+        own = [one for one in tars if keep_unused and find_home(one) == home]
+        move_tars(home, {*own, *references.users.keys() & tars}, references)
 
 
 def release_unindexed_tars(home: str) -> None:
     """Move the tars that are in use, but whose own index was deleted, to `shared-images/`."""
     references, curated = References(home), storage.join(home, "curated")
     used = {one for one in references.users if one.startswith(f"{curated}/")}
-    _move_tars(used.difference(list_indexed_tars(curated)), references)
+    move_tars(home, used.difference(list_indexed_tars(curated)), references)
 
 
-def remove_documents(home: str, keys: Collection[str]) -> None:
-    """Remove the documents with some hex sample ids from all indexes, but not yet from the tars."""
+def share_outputs(home: str, folders: Collection[str]) -> None:
+    """Leave no plain tar in some finished outputs. Their documents stay readable through their indexes.
 
-    def select_others(index: TarIndex) -> list[Member]:
-        return [one for one in index.members if one.name.partition(".")[0] not in keys]
-
-    indexes = read_indexes(list_indexed_tars(storage.join(home, "curated")))
-    if tars := [one.uri for one in indexes if len(select_others(one)) < len(one.members)]:
-        # A tar must move while its index still lists all of its members.
-        _move_tars(tars, References(home))
-        for index in read_indexes(tars):
-            update_index(index, select_others(index))
+    A tar that cannot get an index is left in place.
+    """
+    if tars := [one for one in index_outputs(folders) if storage.exists(one)]:
+        move_tars(home, tars, References(home))
 
 
-def update_index(index: TarIndex, members: Sequence[Member]) -> None:
-    """Store an output's index with other members, unless they are the same."""
-    if members != index.members:
-        storage.remove(storage.join(locate_output(index.uri), SUMMARY))
-        replace(index, members=members).publish()
+def find_partly_shared(home: str) -> list[str]:
+    """Return the finished outputs of a home in which `data/*.tar` matches only some of the tars."""
+    files, by_output = list_sizes(storage.join(home, "curated")), defaultdict[str, list[str]](list)
+    for uri in files:
+        by_output[locate_output(uri)].append(uri)
+
+    def is_partly_shared(uris: Sequence[str]) -> bool:
+        if not any(uri.endswith(".tar") and find_home(uri) == home for uri in uris):
+            return False
+        indexed = (with_suffix(uri, ".tar") for uri in uris if uri.endswith(INDEX))
+        absent = read_indexes([one for one in indexed if one not in files], skip_damaged=True)
+        # A tar whose index points at the missing file itself is lost, and a run restores it in place.
+        return any(uri.endswith(PURGED) for uri in uris) or any(one.uri not in one.tars for one in absent)
+
+    finished = (folder for folder in by_output if f"{folder}/{MANIFEST}" in files)
+    return [folder for folder in finished if is_partly_shared(by_output[folder])]
 
 
-def _read_current_images(folders: Collection[str]) -> KnownImages:
-    indexed = _index_all(folders)
-    listed = {
-        storage.join(folder, path)
-        for folder in folders
-        if (manifest := find_manifest(folder))
-        for path in manifest.paths(".tar")
-    }
-    if damaged := listed.difference(indexed):
-        fix = "Remove its output's folder and run `nextscale run`, before you prune"
-        raise UserError("a tar of the current data is missing or damaged", min(damaged), fix)
-    return KnownImages(read_indexes(indexed))
-
-
-def _index_all(folders: Iterable[str]) -> list[str]:
-    """Give every tar of some outputs an index, and return the tars that have one."""
+def index_outputs(folders: Iterable[str]) -> list[str]:
+    """Give every intact tar of some finished outputs an index, and return the tars that have one."""
     tars = []
     for folder in sorted(folders):
         manifest, indexed = find_manifest(folder), set(list_indexed_tars(folder))
@@ -174,8 +127,15 @@ def _index_all(folders: Iterable[str]) -> list[str]:
     return tars
 
 
-def _move_tars(tars: Iterable[str], references: References) -> None:
-    """Move whole tars from their outputs to `shared-images/`, without reading them."""
+def update_index(index: TarIndex, members: Sequence[Member]) -> None:
+    """Store an output's index with other members, unless they are the same."""
+    if members != index.members:
+        storage.remove(storage.join(locate_output(index.uri), SUMMARY))
+        replace(index, members=members).publish()
+
+
+def move_tars(home: str, tars: Iterable[str], references: References) -> None:
+    """Move whole tars from their outputs to `shared-images/`, without reading them. A disk needs no room."""
 
     def move(uri: str) -> Sequence[Member] | None:
         if not storage.exists(uri):
@@ -183,49 +143,84 @@ def _move_tars(tars: Iterable[str], references: References) -> None:
         index = plan_image_tar(locate_image_folder(uri), read_layout(uri))
         index.publish()
         # An equal tar of another output may be there already, and a damaged copy must not replace it.
-        if not _is_intact(index.uri, size := index.tars.get(index.uri)):
-            storage.copy(uri, index.uri)
-            if _is_intact(uri, size):
-                storage.remove(with_suffix(index.uri, DAMAGED))
-            else:
+        if not is_intact(index.uri, size := index.tars.get(index.uri)):
+            if not (was_intact := is_intact(uri, size)):
                 mark_damaged(index.uri)
+            if find_home(uri) == home and renaming.must_rename(uri, index.uri):
+                renaming.rename_tar(home, uri, index.uri)
+            else:
+                storage.copy(uri, index.uri)
+            if was_intact:
+                storage.remove(with_suffix(index.uri, DAMAGED))
         return index.members
 
-    _replace_tars(sorted(tars), references, move)
+    replace_tars(home, sorted(tars), references, move)
 
 
-def _is_intact(uri: str, size: int | None) -> bool:
-    return (
-        storage.exists(uri)
-        and storage.file_info(uri).bytes == size
-        and not storage.exists(with_suffix(uri, DAMAGED))
-    )
-
-
-def _replace_tars(
-    tars: Sequence[str], references: References, write: Callable[[str], Sequence[Member] | None]
+def replace_tars(
+    home: str, tars: Sequence[str], references: References, write: Callable[[str], Sequence[Member] | None]
 ) -> set[str]:
-    """Replace each tar by the members that `write` stores for it, if any, and return the deleted tars."""
-    deleted, written = set[str](), set[str | None]()
-    for start in range(0, len(tars), _TARS_PER_BATCH):
-        moved = {
-            uri: {one.sha256: one for one in members}
-            for uri in tars[start : start + _TARS_PER_BATCH]
-            if uri not in written and (members := write(uri)) is not None
-        }
-        written |= {one.tar for members in moved.values() for one in members.values()}
-        for index in read_indexes(sorted({user for uri in moved for user in references.users.get(uri, ())})):
-            update_index(
-                index,
-                [one.stored_as(moved.get(one.tar or "", {}).get(one.sha256, one)) for one in index.members],
-            )
-        _delete(old := sorted(moved.keys() - written))
+    """Replace each tar by the members that `write` stores for it, if any, and return the deleted tars.
+
+    Raises:
+        DiskFullError: the disk has no room for some tar, even alone. All other tars have been replaced.
+    """
+    deleted, written, moved = set[str](), set[str | None](), dict[str, Sequence[Member]]()
+    failure = None
+
+    def add_to_batch(uri: str) -> None:
+        if uri not in written and (members := write(uri)) is not None:
+            moved[uri] = members
+
+    def finish_batch() -> None:
+        written.update(one.tar for members in moved.values() for one in members)
+        _redirect_users(home, moved, references)
+        delete_files(old := sorted(moved.keys() - written))
         deleted.update(old)
+        moved.clear()
+
+    for uri in tars:
+        try:
+            add_to_batch(uri)
+        except DiskFullError:
+            finish_batch()
+            try:
+                add_to_batch(uri)
+            except DiskFullError as error:
+                failure = error
+        if len(moved) == _TARS_PER_BATCH:
+            finish_batch()
+    finish_batch()
+    if failure:
+        raise failure
     return deleted - written
 
 
-def _delete(uris: Sequence[str]) -> None:
+def delete_files(uris: Sequence[str]) -> None:
+    """Delete tars or their indexes, once all earlier writes have reached the disk."""
     if uris and not storage.is_remote(uris[0]):
         os.sync()  # After a power cut, a deletion must not have outlived the changes of the indexes.
     for uri in uris:
         storage.remove(uri)
+
+
+def _redirect_users(home: str, moved: Mapping[str, Sequence[Member]], references: References) -> None:
+    """Point every index that refers to one of the old tars at the members that have replaced it."""
+    if not moved:
+        return
+    found = {uri: {one.sha256: one for one in members} for uri, members in moved.items()}
+    users = {user for uri in moved for user in references.users.get(uri, ())}
+    # An output that is about to be deleted is no user, but it must stay readable if the deletion never comes.
+    owners = sorted({uri for uri in moved if uri.startswith(f"{home}/curated/")} - users)
+    for index in chain(read_indexes(sorted(users)), read_indexes(owners, skip_damaged=True)):
+        members = [one.stored_as(found.get(one.tar or "", {}).get(one.sha256, one)) for one in index.members]
+        update_index(index, members)
+    renaming.clear_renamed(home)
+
+
+def _complete_renaming(home: str) -> None:
+    """Point the indexes at the tars that an interrupted command has renamed."""
+    if renamed := renaming.read_renamed(home):
+        done = {old: new for old, new in renamed.items() if not storage.exists(old) and storage.exists(new)}
+        _redirect_users(home, {old: read_layout(new) for old, new in done.items()}, References(home))
+        renaming.clear_renamed(home)

@@ -1,7 +1,4 @@
-"""This module finds out from the outputs' indexes which tars and images of a home are in use.
-
-Shapes: N is the number of distinct members in use.
-"""
+"""This module finds out from the outputs' indexes which tars and images of a home are in use."""
 
 from __future__ import annotations
 
@@ -9,10 +6,9 @@ import os
 import re
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
+from itertools import compress
 
-import numpy as np
-import numpy.typing as npt
-
+from nextscale.assets.home.images.checksum_set import ChecksumSet
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.jobs.common.formats.known_images import read_indexes
@@ -20,7 +16,6 @@ from nextscale.jobs.common.formats.tar_index import (
     IMAGES,
     INDEX,
     Member,
-    TarIndex,
     index_files,
     lay_out,
     measure_member,
@@ -53,8 +48,6 @@ def read_layout(uri: str) -> list[Member]:
 class References:
     """The tars and members that a home's outputs refer to, whether the outputs are finished or not.
 
-    Only the first eight bytes of each checksum are held. A collision at worst keeps an unused member.
-
     Raises:
         UserError: an index is damaged or behind a broken link, so the tars in use are unknown.
     """
@@ -71,30 +64,25 @@ class References:
             for one in list_indexed_tars(storage.join(home, "curated"))
             if locate_output(one) not in without
         ]
-        self._keys_N = self._collect_keys(read_indexes(tars))
-
-    def _collect_keys(self, indexes: Iterable[TarIndex]) -> npt.NDArray[np.uint64]:
-        parts, unmerged = [_compute_keys([])], 0
-        for index in indexes:
+        self._checksums = ChecksumSet()
+        for index in read_indexes(tars):
             for tar in index.tars:
                 self.users[tar].append(index.uri)
             self.shared_bytes += sum(one.size for one in index.members if one.tar not in (None, index.uri))
-            parts.append(_compute_keys([one for one in index.members if not one.is_pruned]))
-            if (unmerged := unmerged + len(parts[-1])) > len(parts[0]):
-                parts, unmerged = [np.unique(np.concatenate(parts))], 0
-        return np.unique(np.concatenate(parts))
+            self._checksums.add([one for one in index.members if not one.is_pruned])
+
+    def select_used(self, members: Sequence[Member]) -> list[Member]:
+        """Return the members whose checksum is in any index, wherever that index points.
+
+        The result therefore stays the same while the indexes are being changed, and after a kill.
+        """
+        return list(compress(members, self._checksums.contains(members)))
 
     def plan_rewrite(self, uri: str, min_used: float) -> list[Member] | None:
-        """Return the members to keep in a rewrite, or None if at least `min_used` of the tar is in use.
-
-        A member is used if any index has its checksum, wherever that index points. The result therefore stays
-        the same while the indexes are being changed, and after a kill.
-        """
+        """Return the members to keep in a rewrite, or None if at least `min_used` of the tar is in use."""
         if uri not in self.users:
             return []
-        keys = _compute_keys(members := read_layout(uri))
-        is_used = self._keys_N.take(self._keys_N.searchsorted(keys), mode="clip") == keys
-        used = [one for one, keep in zip(members, is_used, strict=True) if keep]
+        used = self.select_used(members := read_layout(uri))
         return used if measure_members(used) < min_used * measure_members(members) else None
 
 
@@ -118,7 +106,3 @@ def list_image_files(home: str) -> dict[str, int]:
     """Return the size of every file below `shared-images/` that nextscale has named, by its URI."""
     files = storage.list_files(storage.join(home, IMAGES))
     return {one.uri: one.bytes for one in files if _IMAGE_FILE.fullmatch(one.uri.removeprefix(f"{home}/"))}
-
-
-def _compute_keys(members: Sequence[Member]) -> npt.NDArray[np.uint64]:
-    return np.frombuffer(b"".join(one.sha256[:8] for one in members), np.uint64)

@@ -29,6 +29,8 @@ from nextscale.infra.outputs.formats import require_format
 IMAGES = "shared-images"
 """The home's folder for the tars that belong to no single output."""
 INDEX, DAMAGED = ".index", ".damaged"
+PURGED = ".purged"
+"""The suffix that a purge appends to a tar that cannot get an index. No job reuses such a tar."""
 RESTORE = "Run the recipe again, which restores its images from the source"
 
 _FORMAT = 1
@@ -218,6 +220,15 @@ def mark_damaged(uri: str) -> None:
     """Leave a file beside a damaged tar, so that the next run restores its images."""
     with suppress(UserError, OSError):  # The home may be read-only.
         storage.publish_bytes(with_suffix(uri, DAMAGED), b"")
+
+
+def is_intact(uri: str, size: int | None) -> bool:
+    """Return whether a tar file exists, has the given size in bytes, and is not marked as damaged."""
+    return (
+        storage.exists(uri)
+        and storage.file_info(uri).bytes == size
+        and not storage.exists(with_suffix(uri, DAMAGED))
+    )
 
 
 def find_damaged(sizes: Mapping[str, int]) -> set[str]:

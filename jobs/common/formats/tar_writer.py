@@ -21,6 +21,7 @@ from nextscale.jobs.common.formats.tar_index import (
     locate_image_folder,
     measure_tar,
     pack_files,
+    unpack_files,
     with_suffix,
 )
 from nextscale.jobs.common.formats.tar_reader import Media
@@ -111,6 +112,35 @@ def plan_image_tar(folder: str, members: Sequence[Member]) -> TarIndex:
     """Return the index that a tar with these members has in a folder below `shared-images/`."""
     uri = storage.join(folder, f"{hash_members(members)[:32]}.tar")
     return TarIndex(uri, lay_out(members, uri))
+
+
+def share_whole_tars(output: Output, files: Sequence[FileEntry]) -> list[FileEntry]:
+    """If any tar of an unfinished output is shared, share all of them, and return the new manifest entries.
+
+    A program that reads `data/*.tar` would otherwise take the whole tars for the complete output. The entries
+    keep their identities. No other output may refer to the tars.
+    """
+    tars = {storage.join(output.uri, one.path): one for one in files if one.path.endswith(".tar")}
+    stored = {one.uri for one in storage.list_files(storage.join(output.uri, "data"))} if tars else set()
+    if stored.issuperset(tars):
+        return list(files)
+
+    def share(uri: str) -> None:
+        if not (index := next(read_indexes([uri]), None)):
+            (index := index_files(uri, unpack_files(storage.read_bytes(uri)), tars[uri].identity)).publish()
+        moved = plan_image_tar(locate_image_folder(uri), index.members)
+        moved.publish()
+        storage.copy(uri, moved.uri)
+        storage.remove(with_suffix(moved.uri, DAMAGED))
+        pairs = zip(index.members, moved.members, strict=True)
+        replace(index, members=[one if one.content else at for one, at in pairs]).publish()
+        storage.remove(uri)
+
+    storage._concurrently(share, sorted(stored & tars.keys()), output.uri)
+    return [
+        one.model_copy(update={"sha256": "", "content": one.identity}) if one.path.endswith(".tar") else one
+        for one in files
+    ]
 
 
 def link_tar(source: str, target: str) -> None:

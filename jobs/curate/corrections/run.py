@@ -20,7 +20,7 @@ import pyarrow.compute as pc
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import BUILT_FROM
 from nextscale.infra.files import storage
-from nextscale.infra.job import JobSpec, commit, only_input
+from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.outputs.catalogue import CATALOGUE, RESTORED, Counts, count_rows
 from nextscale.infra.outputs.document import Document, ImageSegment, TextSegment, format_id, parse_id
 from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, Receipt, read_manifest, read_table
@@ -41,7 +41,7 @@ from nextscale.jobs.curate.corrections.wanted import select_rows
 from nextscale.jobs.curate.faces.blur import blur_documents
 from nextscale.jobs.curate.originals import Row
 from nextscale.jobs.curate.redaction.apply import redact, redact_documents
-from nextscale.jobs.curate.sharing import open_output
+from nextscale.jobs.curate.sharing import commit_documents, open_output
 
 _CHANGES = "data/changes.parquet"
 """The table of rejected documents and changed texts. The stages of derived documents read it."""
@@ -101,7 +101,7 @@ def run(spec: JobSpec[CorrectSettings], report: Reporter) -> Manifest:
         RESTORED: done["restored"],
         "texts_changed": len({c["sample_id"] for c in changes if c["new"]}),
     }
-    return commit(spec, files, count_rows(own), metrics)
+    return commit_documents(spec, files, count_rows(own), metrics)
 
 
 def _read_corrections(spec: JobSpec[CorrectSettings]) -> tuple[dict[int, Correction], dict[int, int]]:

@@ -10,7 +10,7 @@ from collections import Counter
 from functools import partial
 
 from nextscale.infra.files import storage
-from nextscale.infra.job import JobSpec, commit, only_input
+from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.outputs.catalogue import count_rows
 from nextscale.infra.outputs.manifest import Manifest, Output, read_table
 from nextscale.infra.reporter import Reporter
@@ -19,6 +19,7 @@ from nextscale.jobs.curate.edit.documents import documents
 from nextscale.jobs.curate.edit.settings import EditAuditSettings
 from nextscale.jobs.curate.edit.show import show_audited
 from nextscale.jobs.curate.edit.subsets import DROPPED, why_bad
+from nextscale.jobs.curate.sharing import commit_documents
 from nextscale.jobs.curate.writing import write
 from nextscale.jobs.ingest.sources.settings import TableSource, part_of
 from nextscale.jobs.ingest.sources.shards import read_shards
@@ -63,4 +64,4 @@ def run(spec: JobSpec[EditAuditSettings], report: Reporter) -> Manifest:
         "media_bytes": sum(kept["bytes"].to_pylist()),
         "tasks": dict(sorted(Counter(kept["task"].to_pylist()).items())),
     }
-    return commit(spec, [entry, *tars], count_rows(own), figures)
+    return commit_documents(spec, [entry, *tars], count_rows(own), figures)

@@ -19,7 +19,7 @@ from typing import Any, Final
 import pyarrow as pa
 from PIL import Image
 
-from nextscale.infra.job import JobSpec, commit, only_input
+from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.outputs.catalogue import BASE_FIELDS, CATALOGUE, Counts, count_rows
 from nextscale.infra.outputs.document import (
     Document,
@@ -46,7 +46,7 @@ from nextscale.jobs.curate.documents import caption_of
 from nextscale.jobs.curate.edit.settings import InContext
 from nextscale.jobs.curate.originals import UNIT_BYTES, cut, tar_units
 from nextscale.jobs.curate.quotas import fraction, lot
-from nextscale.jobs.curate.sharing import open_output
+from nextscale.jobs.curate.sharing import commit_documents, open_output
 from nextscale.jobs.curate.show import show
 
 FAMILY: Final = "in_context"
@@ -100,7 +100,7 @@ def run(spec: JobSpec[InContext], report: Reporter) -> Manifest:
     if written:
         show(output, report, "documents", _sheet(iter_unit(spec.output, written[0].path)))
     files = [output.publish_table(CATALOGUE, catalogue), *written, *indexes]
-    return commit(spec, files, count_rows(catalogue), {"units": len(units)})
+    return commit_documents(spec, files, count_rows(catalogue), {"units": len(units)})
 
 
 def _index_unit(unit: Unit[str], folder: str, output: Output) -> Receipt:

@@ -14,7 +14,7 @@ from typing import Any
 
 import pyarrow as pa
 
-from nextscale.infra.job import JobSpec, commit
+from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.catalogue import BASE_FIELDS, Counts, count_rows
 from nextscale.infra.outputs.large_tables import merge_sorted
 from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, Receipt, read_manifest
@@ -28,7 +28,7 @@ from nextscale.jobs.curate.edit.settings import EditMixSettings
 from nextscale.jobs.curate.edit.show import show_mixed
 from nextscale.jobs.curate.originals import cut
 from nextscale.jobs.curate.quotas import choose
-from nextscale.jobs.curate.sharing import open_output
+from nextscale.jobs.curate.sharing import commit_documents, open_output
 
 UNIT_BYTES = 256 << 20
 """The maximum total size of the tars that a unit reads and merges. A single tar may exceed it."""
@@ -71,7 +71,7 @@ def run(spec: JobSpec[EditMixSettings], report: Reporter) -> Manifest:
     copied = [file for receipt in receipts for file in receipt.files]
     show_mixed(output, report, quotas, [file.path for file in copied])
     files = [output.publish_table(CATALOGUE, catalogue.drop_columns(["folder"])), *copied]
-    return commit(spec, files, count_rows(catalogue), _summarise_tasks(kept, quotas))
+    return commit_documents(spec, files, count_rows(catalogue), _summarise_tasks(kept, quotas))
 
 
 def copy_unit(unit: Unit[Copy], output: Output) -> Receipt:

@@ -17,7 +17,7 @@ from typing import Any
 import cv2
 import pyarrow as pa
 
-from nextscale.infra.job import JobSpec, commit, only_input
+from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.outputs.catalogue import BASE_FIELDS, count_rows
 from nextscale.infra.outputs.document import Document, format_id
 from nextscale.infra.outputs.manifest import Manifest, Output, Receipt
@@ -42,7 +42,7 @@ from nextscale.jobs.curate.edit.settings import TASKS, SyntheticSettings
 from nextscale.jobs.curate.edit.show import show_mixed
 from nextscale.jobs.curate.oracle import oracle
 from nextscale.jobs.curate.originals import UNIT_BYTES, cut, tar_units
-from nextscale.jobs.curate.sharing import open_output
+from nextscale.jobs.curate.sharing import commit_documents, open_output
 
 ROWS_SCHEMA = pa.schema(
     [
@@ -86,7 +86,7 @@ def run(spec: JobSpec[SyntheticSettings], report: Reporter) -> Manifest:
         figures["share"] = round(figures["kept"] / len(kept), 4) if len(kept) else 0.0
         figures["target"] = round(target[task] / whole, 4)
     files = [output.publish_table(CATALOGUE, catalogue), *made]
-    return commit(spec, files, count_rows(catalogue), {"tasks": tasks, "makers": makers})
+    return commit_documents(spec, files, count_rows(catalogue), {"tasks": tasks, "makers": makers})
 
 
 def _counts(catalogue: pa.Table, kept: pa.Table, column: str) -> dict[str, dict[str, Any]]:

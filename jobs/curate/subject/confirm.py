@@ -18,7 +18,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from nextscale.infra.config.inference import Inference
-from nextscale.infra.job import JobSpec, commit, only_input
+from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.outputs.catalogue import count_rows
 from nextscale.infra.outputs.document import format_id
 from nextscale.infra.outputs.manifest import Manifest, Output, read_manifest
@@ -48,6 +48,7 @@ from nextscale.jobs.curate.originals import UNIT_BYTES, UNPADDED_BOX, ShardRows,
 from nextscale.jobs.curate.pictures.settings import Captions
 from nextscale.jobs.curate.pictures.thresholds import ENCODER, OWN, thresholds_of
 from nextscale.jobs.curate.redaction.apply import redact_documents
+from nextscale.jobs.curate.sharing import commit_documents
 from nextscale.jobs.curate.subject.documents import SIDES, Likeness, instruction, pair_document
 from nextscale.jobs.curate.subject.own import Own, SubjectWords, Told, own_verdict
 from nextscale.jobs.curate.subject.rules import ADJUSTED
@@ -100,7 +101,7 @@ def run(spec: JobSpec[ConfirmSettings], report: Reporter) -> Manifest:
         "groups": len(set(kept["group"].to_pylist())),
         "vlm": result.usage,
     }
-    return commit(spec, files, count_rows(own), figures)
+    return commit_documents(spec, files, count_rows(own), figures)
 
 
 def plan_units(

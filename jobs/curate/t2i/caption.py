@@ -20,7 +20,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from nextscale.infra.config.inference import Inference
-from nextscale.infra.job import JobSpec, commit, only_input
+from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.outputs.catalogue import count_rows
 from nextscale.infra.outputs.document import Document, ImageSegment, format_id
 from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output
@@ -63,7 +63,7 @@ from nextscale.jobs.curate.pictures.settings import Captions
 from nextscale.jobs.curate.redaction.apply import redact
 from nextscale.jobs.curate.scores.join import rows_for
 from nextscale.jobs.curate.scores.settings import CAPTIONER
-from nextscale.jobs.curate.sharing import open_output
+from nextscale.jobs.curate.sharing import commit_documents, open_output
 from nextscale.jobs.curate.t2i.main_subject.columns import CROP
 from nextscale.jobs.curate.t2i.main_subject.crop import crop_original
 from nextscale.jobs.curate.t2i.settings import CaptionSettings
@@ -155,7 +155,7 @@ def run(spec: JobSpec[CaptionSettings], report: Reporter) -> Manifest:
         LARGEST_SQUARE: pc.max(pc.min_element_wise(*(kept[name] for name in sides))).as_py() or 0,
         "caption_characters": quantiles(lengths),
     }
-    return commit(spec, [entry, *asked, *tars], count_rows(own), figures)
+    return commit_documents(spec, [entry, *asked, *tars], count_rows(own), figures)
 
 
 def _request_captions(

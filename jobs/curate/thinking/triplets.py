@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from functools import partial
 
-from nextscale.infra.job import JobSpec, commit, only_input
+from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.outputs.catalogue import count_rows
 from nextscale.infra.outputs.document import Document
 from nextscale.infra.outputs.manifest import Manifest, Output
@@ -21,6 +21,7 @@ from nextscale.jobs.curate.catalogue import (
 from nextscale.jobs.curate.originals import ShardRows, read_originals
 from nextscale.jobs.curate.rules import judge
 from nextscale.jobs.curate.scores.join import with_scores
+from nextscale.jobs.curate.sharing import commit_documents
 from nextscale.jobs.curate.thinking.documents import triplet_document
 from nextscale.jobs.curate.thinking.rules import RULES
 from nextscale.jobs.curate.thinking.settings import TripletSettings
@@ -40,7 +41,7 @@ def run(spec: JobSpec[TripletSettings], report: Reporter) -> Manifest:
     )
     own = mark_changed(own, list_changed(catalogue))
     show_thinking(Output(spec.output), report, catalogue, ("scored", "triplets"), tars)
-    return commit(spec, [entry, *tars], count_rows(own), {"units": len(tars)})
+    return commit_documents(spec, [entry, *tars], count_rows(own), {"units": len(tars)})
 
 
 def triplet_documents(part: ShardRows, source: Source) -> Iterator[tuple[Document, Media]]:

@@ -11,7 +11,7 @@ from typing import Any
 import pyarrow as pa
 
 from nextscale.infra.config.inference import Inference
-from nextscale.infra.job import JobSpec, commit
+from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.catalogue import BASE_FIELDS, count_rows
 from nextscale.infra.outputs.document import Document, ImageSegment, format_id
 from nextscale.infra.outputs.manifest import Manifest, Output
@@ -27,6 +27,7 @@ from nextscale.jobs.curate.documents import caption_of
 from nextscale.jobs.curate.oracle import oracle
 from nextscale.jobs.curate.quotas import fraction
 from nextscale.jobs.curate.rules import judge
+from nextscale.jobs.curate.sharing import commit_documents
 from nextscale.jobs.curate.thinking import FAMILY
 from nextscale.jobs.curate.thinking.documents import triplet_document
 from nextscale.jobs.curate.thinking.rules import TEXT_RULES
@@ -38,7 +39,7 @@ def run(spec: JobSpec[WriteSettings], report: Reporter) -> Manifest:
     """Have a VLM write an instruction and reasoning for a sample of images, and publish the documents."""
     catalogue, files, asked = ask_about_pictures(spec, report, Writer, spec.settings, spec.seed)
     show_thinking(Output(spec.output), report, with_stage(catalogue, "written"), ("written",), files)
-    return commit(spec, files, count_rows(catalogue), {"vlm": asked})
+    return commit_documents(spec, files, count_rows(catalogue), {"vlm": asked})
 
 
 class Writer(Asker):

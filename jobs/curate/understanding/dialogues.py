@@ -10,7 +10,7 @@ from functools import partial
 
 import pyarrow as pa
 
-from nextscale.infra.job import JobSpec, commit, only_input
+from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.outputs.catalogue import count_rows
 from nextscale.infra.outputs.document import Document, ImageSegment, Segment, TextSegment
 from nextscale.infra.outputs.manifest import Manifest, Output
@@ -29,6 +29,7 @@ from nextscale.jobs.curate.originals import ShardRows, match
 from nextscale.jobs.curate.rules import judge
 from nextscale.jobs.curate.scores.join import with_scores
 from nextscale.jobs.curate.scores.settings import Bounds
+from nextscale.jobs.curate.sharing import commit_documents
 from nextscale.jobs.curate.understanding import FAMILY
 from nextscale.jobs.curate.understanding.check import record_id
 from nextscale.jobs.curate.understanding.rules import RULES
@@ -53,7 +54,7 @@ def run(spec: JobSpec[DialoguesSettings], report: Reporter) -> Manifest:
     )
     own = mark_changed(own, list_changed(catalogue))
     show_dialogues(Output(spec.output), report, catalogue, [tar.path for tar in tars])
-    return commit(spec, [entry, *tars], count_rows(own), {"units": len(tars)})
+    return commit_documents(spec, [entry, *tars], count_rows(own), {"units": len(tars)})
 
 
 def decide(rows: pa.Table, limits: Dialogues, bounds: Mapping[str, Bounds] = {}) -> pa.Table:

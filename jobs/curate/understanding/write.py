@@ -12,7 +12,7 @@ from typing import Any
 import pyarrow as pa
 
 from nextscale.infra.config.inference import Inference
-from nextscale.infra.job import JobSpec, commit, only_input
+from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.outputs.catalogue import BASE_FIELDS, count_rows
 from nextscale.infra.outputs.document import (
     Document,
@@ -29,6 +29,7 @@ from nextscale.jobs.common.formats.curated_tars import Media
 from nextscale.jobs.common.vlm.settings import VlmSettings
 from nextscale.jobs.curate.asked import Asker, Plan, Row, ask_about_pictures
 from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue
+from nextscale.jobs.curate.sharing import commit_documents
 from nextscale.jobs.curate.understanding import FAMILY
 from nextscale.jobs.curate.understanding.read import FoundText
 from nextscale.jobs.curate.understanding.settings import WriteSettings
@@ -43,7 +44,7 @@ def run(spec: JobSpec[WriteSettings], report: Reporter) -> Manifest:
     tars = [file.path for file in files if file.path.endswith(".tar")]
     show_written(Output(spec.output), report, catalogue, tars)
     tasks = dict(sorted(Counter(kept_rows(catalogue)["task"].to_pylist()).items()))
-    return commit(spec, files, count_rows(catalogue), {"tasks": tasks, "vlm": asked})
+    return commit_documents(spec, files, count_rows(catalogue), {"tasks": tasks, "vlm": asked})
 
 
 class Writer(Asker):

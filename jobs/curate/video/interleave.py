@@ -13,7 +13,7 @@ from typing import Any
 import pyarrow as pa
 
 from nextscale.infra.config.inference import Inference
-from nextscale.infra.job import JobSpec, commit, only_input
+from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.outputs.catalogue import count_rows
 from nextscale.infra.outputs.document import Document, ImageSegment
 from nextscale.infra.outputs.manifest import Manifest, Output
@@ -45,6 +45,7 @@ from nextscale.jobs.curate.earlier_documents import index_earlier_documents
 from nextscale.jobs.curate.faces.blur import blur_documents
 from nextscale.jobs.curate.originals import Row, ShardRows, list_unread, plan_units
 from nextscale.jobs.curate.redaction.apply import redact_documents
+from nextscale.jobs.curate.sharing import commit_documents
 from nextscale.jobs.curate.video.clips import open_video
 from nextscale.jobs.curate.video.documents import Still, drop_useless_texts, interleave, questions
 from nextscale.jobs.curate.video.originals import CROP, FRAME_SIZE, UNAVAILABLE, read_again, rows_of
@@ -112,7 +113,7 @@ def run(spec: JobSpec[InterleaveSettings], report: Reporter) -> Manifest:
             f"{useless} transition texts said nothing or repeated an earlier text, and were left out. "
             "A larger `vlm` writes better ones"
         )
-    return commit(spec, files, count_rows(own), figures)
+    return commit_documents(spec, files, count_rows(own), figures)
 
 
 def _with_frame_bytes(clip: Row) -> Row:

@@ -9,11 +9,12 @@ from functools import partial
 
 import pyarrow as pa
 
-from nextscale.infra.job import JobSpec, commit, only_input
+from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.outputs.catalogue import count_rows
 from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import kept_rows, list_changed, mark_changed, read_catalogue
+from nextscale.jobs.curate.sharing import commit_documents
 from nextscale.jobs.curate.show import show_stages
 from nextscale.jobs.curate.web.documents import PIECE, build_documents, list_piece_rows
 from nextscale.jobs.curate.web.score import PICTURE
@@ -47,7 +48,7 @@ def run(spec: JobSpec[PageWriteSettings], report: Reporter) -> Manifest:
         "text_bytes": kept,
         "text_bytes_left_out": sum(own["text_bytes"].to_pylist()) - kept,
     }
-    return commit(spec, [entry, *tars], count_rows(own), metrics)
+    return commit_documents(spec, [entry, *tars], count_rows(own), metrics)
 
 
 def _judge_pieces(pages: pa.Table) -> pa.Table:

@@ -33,6 +33,7 @@ from functools import lru_cache, partial
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import BASE_FAMILY
 from nextscale.infra.files import storage
+from nextscale.infra.files.walk import BROKEN_LINK
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.document import Family
 from nextscale.infra.outputs.formats import require_json_format
@@ -46,7 +47,7 @@ from nextscale.jobs.ingest.sources import is_text
 from nextscale.jobs.ingest.sources.listings.changed_files import is_missing_file
 from nextscale.jobs.ingest.sources.listings.entries import without_columns
 from nextscale.jobs.ingest.sources.listings.stamps import revise_versions
-from nextscale.jobs.ingest.sources.places import Root
+from nextscale.jobs.ingest.sources.places import Root, place_of
 from nextscale.jobs.ingest.sources.read import reader_of
 from nextscale.jobs.ingest.sources.settings import (
     FolderSource,
@@ -57,7 +58,7 @@ from nextscale.jobs.ingest.sources.settings import (
     Source,
     part_of,
 )
-from nextscale.jobs.ingest.sources.shards import Shard, publish_shards
+from nextscale.jobs.ingest.sources.shards import Shard, publish_shards, read_shards
 from nextscale.jobs.ingest.sources.survey.advice import NoRecordsError
 from nextscale.jobs.ingest.sources.survey.inventory import (
     InventoryEntry,
@@ -136,6 +137,7 @@ def discover(
             if owner not in listed:
                 listed[owner] = _list_unless_empty(recipe, home, owner)
             result = listed[owner]
+        _require_mounted_folders(recipe, home, family, result.entries)
         drops = _drops(recipe, home, family, result.shards)
         if not _was_listed(home, family) and not _keeps_all_files(home, owner):
             # This comes before the first listing, so that an interrupted discovery is not taken for an old
@@ -179,6 +181,20 @@ def _list_unless_empty(recipe: Recipe, home: str, family: Family) -> _ListedSour
             raise
         _log_once(logging.WARNING, printable(f"{error.where}: {error.what}, so {family} is left out"))
         return _ListedSource()
+
+
+def _require_mounted_folders(
+    recipe: Recipe, home: str, family: Family, entries: Sequence[InventoryEntry]
+) -> None:
+    """Raise a `UserError` if a link is broken that led to a folder of records at the last discovery."""
+    if not (links := tuple(f"{one.name}/" for one in entries if one.reason == BROKEN_LINK)):
+        return
+    shards = (shard for folder in raw_outputs(recipe, home, family).values() for shard in read_shards(folder))
+    if lost := next((file.uri for one in shards for file in one.files if file.uri.startswith(links)), None):
+        link = next(one for one in links if lost.startswith(one)).rstrip("/")
+        fix = "Mount its target. If the files are gone for good, delete the link"
+        where = place_of(recipe.sources.given()[family], link)
+        raise UserError("the link to a folder of the source is broken", where, fix)
 
 
 def _has_no_files(source: Source) -> bool:

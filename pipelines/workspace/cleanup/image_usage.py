@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection
 from dataclasses import dataclass
 
 from nextscale.assets.graph import job_assets
@@ -14,15 +14,11 @@ from nextscale.assets.home.images.references import (
     locate_output,
     measure_members,
 )
-from nextscale.assets.home.images.restoring import find_unreadable_tars
 from nextscale.assets.home.images.sharing import writes_documents
 from nextscale.assets.home.locate import describe
-from nextscale.assets.partitions import partition_keys
-from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.jobs.common.formats.tar_index import with_suffix
 from nextscale.pipelines.workspace.home import Workspace
-from nextscale.pipelines.workspace.models.stored_model import StoredModel
 from nextscale.pipelines.workspace.recipes.variants import runs_of
 
 
@@ -45,7 +41,10 @@ class ImageUsage:
 def measure_images(
     home: str, removed: Collection[str], pruned: Collection[str], min_used: float
 ) -> ImageUsage:
-    """Measure a home's tars, and the space that removing and pruning some output folders would free."""
+    """Measure a home's tars, and the space that removing and pruning some output folders would free.
+
+    With a `min_used` of 0, no tar in `shared-images/` is rewritten or deleted.
+    """
     going, loose = {*removed, *pruned}, list_image_files(home)
     files = storage.list_files(storage.join(home, "curated"))
     sizes = loose | {
@@ -55,7 +54,9 @@ def measure_images(
     }
     references, retained, freed, elsewhere = References(home, going), dict.fromkeys(removed, 0), 0, 0
     for uri in (one for one in sizes if one in loose or locate_output(one) in going):
-        if uri.endswith(".tar"):
+        if uri in loose and not min_used:
+            left = sizes[uri]
+        elif uri.endswith(".tar"):
             used = references.plan_rewrite(uri, min_used)
             left = sizes[uri] if used is None else min(sizes[uri], measure_members(used))
         else:
@@ -87,38 +88,3 @@ def find_unfinished_user(workspace: Workspace) -> str | None:
                 has_indexes = list_indexed_tars(storage.join(workspace.home, "curated"))
                 return describe(place.asset.key, place.partition) if has_indexes else None
     return None
-
-
-def plan_pruning(
-    workspace: Workspace, models: Sequence[StoredModel], removed: Collection[str]
-) -> tuple[list[str], list[str]]:
-    """Return the outputs with images that only earlier models need, and the other kept outputs with images.
-
-    Raises:
-        UserError: curation is not finished, so it is unknown which images have left the dataset.
-    """
-    whole, drops, stored = (
-        {one.place.folder for one in models if one.label.pinned},
-        workspace.drops(),
-        workspace.stored(),
-    )
-    for one in reversed(stored):
-        if one.place.folder in whole:
-            whole.update(folder for folders in one.place.inputs.values() for folder in folders)
-    built = {one.place.asset.key for one in stored}
-    for run in runs_of(workspace.recipe, workspace.home):
-        places = {
-            (one.asset.key, one.partition): one for one in Workspace(workspace.home, run.recipe).places()
-        }
-        for asset in (one for one in job_assets(run.recipe) if writes_documents(one) and one.key in built):
-            for partition in partition_keys(asset.partitioning, asset.levels, drops[asset.family]) or [None]:
-                place = places.get((asset.key, partition))
-                if not (place and place.manifest) or find_unreadable_tars(place):
-                    what = "is not up to date, so the images that have left the dataset are unknown"
-                    raise UserError(what, describe(asset.key, partition), "Run the recipe first")
-                whole.add(place.folder)
-    places_with_images = (
-        one.place for one in stored if writes_documents(one.place.asset) and one.place.asset.has_images
-    )
-    kept = {one.folder for one in places_with_images if "/fetched" not in one.asset.key} - set(removed)
-    return sorted(kept - whole), sorted(kept & whole)

@@ -1,39 +1,147 @@
-"""Erase the data of forgotten (taken down) records from a home's outputs and from Dagster's history."""
+"""Erase the data of forgotten (taken down) records from a home's outputs and from Dagster's history.
+
+`purge_home` erases, and `check_purge` then searches the home again.
+"""
 
 from __future__ import annotations
 
+import re
 import sqlite3
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from contextlib import closing
+from dataclasses import dataclass, field
+from functools import partial
 from pathlib import Path
 
 import dagster as dg
 
-from nextscale.assets.home.forgotten import read_forgotten
+from nextscale.assets.home.forgotten import add_forgotten
+from nextscale.assets.home.forgotten_checksums import add_checksums
+from nextscale.assets.home.forgotten_images import update_signatures
 from nextscale.assets.home.frozen_outputs import unfreeze
-from nextscale.assets.home.images.moving import compact_images, lock_images
-from nextscale.assets.lineage.purge import purge
+from nextscale.assets.home.images.dropping import compact_images, erase_unused_images
+from nextscale.assets.home.images.moving import find_partly_shared, lock_images, share_outputs
+from nextscale.assets.lineage.by_content import Takedowns, find_unlisted, iter_curated_tars, list_shown_images
+from nextscale.assets.lineage.forget import add_checkpoints
+from nextscale.assets.lineage.purge import find_unfinished, purge
+from nextscale.assets.lineage.remaining_copies import find_remaining_copies
+from nextscale.assets.lineage.stale_outputs import home_with_stale_outputs
+from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
-from nextscale.infra.outputs.document import parse_id
-from nextscale.pipelines.workspace.cleanup.disk_usage import remove_outputs, require_idle
+from nextscale.infra.files.object_versions import OldVersion, delete_versions, list_old_versions
+from nextscale.jobs.common.formats.tar_index import DamagedTarError, Member
+from nextscale.jobs.common.formats.tar_reader import read_stored
+from nextscale.jobs.ingest.sources.places import roots
+from nextscale.pipelines.workspace.cleanup.disk_usage import require_idle
+from nextscale.pipelines.workspace.cleanup.needs import Needs
+from nextscale.pipelines.workspace.cleanup.removal import remove_outputs
+from nextscale.pipelines.workspace.cleanup.source_access import UnreadableSource
 from nextscale.pipelines.workspace.data.embeddings import CACHE as SEARCH_CACHE
 from nextscale.pipelines.workspace.home import Workspace
+from nextscale.pipelines.workspace.models.resolve import stored_models
+
+_IMAGE_DATA = re.compile(
+    r"(curated|shared-images|tokens|packs|evals|cache/(latents|search)-1)/.*(?<!\.json)(?<!/manifest\.parquet)"
+    r"|checkpoints/.*/pictures/.*"
+)
+"""The pattern of the paths in a home whose old versions may have an image, its thumbnail or its tokens."""
 
 
-def purge_home(workspace: Workspace, instance: dg.DagsterInstance) -> list[str]:
-    """Erase the data of every record on the home's forget list, and return the changed output folders."""
-    ids = set(map(parse_id, read_forgotten(workspace.home)))
-    with lock_images(workspace.home):
+@dataclass
+class PurgeResult:
+    """The outputs that a purge has changed, and the data that it has left in the home."""
+
+    folders: list[str] = field(default_factory=list)
+    unused_images: int = 0
+    """The number of images that no output uses, and that stay because a source is `unreadable`."""
+    unreadable: Sequence[UnreadableSource] = ()
+    copies: dict[str, str] = field(default_factory=dict)
+    """The files that still have forgotten image data, each with advice."""
+    old_versions: list[OldVersion] = field(default_factory=list)
+    deleted_versions: int = 0
+    versions_error: UserError | None = None
+    """The reason why the bucket's old versions could not be listed."""
+
+
+def purge_home(workspace: Workspace, instance: dg.DagsterInstance) -> PurgeResult:
+    """Erase the data of every record on the home's forget list, and of all other samples with its images.
+
+    Every step can be repeated after a kill, because a sample is listed before anything of it is erased.
+    """
+    home = workspace.home
+    with lock_images(home):
         require_idle(workspace)  # A run may have started while the user was asked to confirm.
-        touched, incomplete = purge(workspace.home, [one.place for one in workspace.stored()], ids)
-        unfreeze(workspace.home, {place.fingerprint for place in touched})
-        # The recipe would keep using these incomplete outputs.
+        storage.clear_unfinished(home)  # A killed job leaves half-written tars.
+        takedowns = _list_all_samples(workspace)
+        # The sources are checked first, because curation is no longer finished after the purge.
+        needs = Needs(workspace, stored_models(workspace))
+        unreadable = needs.find_unreadable_sources()
+        touched, incomplete = purge(home, [one.place for one in workspace.stored()], takedowns)
+        unfreeze(home, {place.fingerprint for place in touched})
+        # The recipe would keep using these incomplete outputs. Its next run builds them in the same folders.
         current = [place.folder for place in reversed(workspace.places()) if place.folder in incomplete]
-        remove_outputs(workspace.home, current)
-        compact_images(workspace.home, min_used=1)
-    storage.remove(storage.join(workspace.home, SEARCH_CACHE))  # It has contact sheets of the images.
+        stages = storage.list_folders(storage.join(home, "evals"))
+        evaluations = [f"evals/{stage}/{name}" for stage in stages for name in ("families", "overview")]
+        going = [*find_unfinished(home, "curated", "tokens", *evaluations), *current]
+        unreadable = sorted({*unreadable, *needs.find_last_copies(going).sources})
+        remove_outputs(home, going, keep_images=bool(unreadable))
+        share_outputs(home, find_partly_shared(home))
+        if unreadable:
+            unused = erase_unused_images(home, partial(_is_forgotten, takedowns))
+        else:
+            compact_images(home, min_used=1)
+            unused = 0
+    storage.remove(storage.join(home, SEARCH_CACHE))  # It has contact sheets of the images.
     _forget_runs(instance, {workspace.project().namespace.key(place.asset.key) for place in touched})
-    return [place.folder for place in touched]
+    return PurgeResult([place.folder for place in touched], unused, unreadable)
+
+
+def check_purge(workspace: Workspace, result: PurgeResult, *, deletes_versions: bool) -> None:
+    """Search a home for forgotten image data, and add the findings to `result`.
+
+    With `deletes_versions`, this first deletes a bucket's old versions of all files that may have image data.
+    """
+    home = workspace.home
+    sources = [root.folder for source in workspace.recipe.sources.given().values() for root in roots(source)]
+    result.copies = find_remaining_copies(home, Takedowns.read(home), sources)
+    try:
+        result.old_versions = _list_versions_of_images(home)
+    except UserError as error:
+        if deletes_versions:
+            raise
+        result.versions_error = error
+    if deletes_versions and result.old_versions:
+        delete_versions(result.old_versions)
+        result.deleted_versions = len(result.old_versions)
+        result.old_versions = _list_versions_of_images(home)
+
+
+def _list_all_samples(workspace: Workspace) -> Takedowns:
+    """Add every stored sample with a forgotten image to the home's takedowns, and return these."""
+    home, curated = workspace.home, storage.join(workspace.home, "curated")
+    outputs = home_with_stale_outputs(workspace.stored(), workspace.project())
+    while new := find_unlisted(outputs, takedowns := Takedowns.read(home), iter_curated_tars(curated)):
+        add_forgotten(home, add_checkpoints(home, new))
+        update_signatures(home)
+    add_checksums(home, list_shown_images(iter_curated_tars(curated), takedowns.keys))
+    return Takedowns.read(home)
+
+
+def _is_forgotten(takedowns: Takedowns, member: Member) -> bool:
+    """Return whether a member that no output uses is forgotten, or is a resized or re-encoded copy."""
+    from nextscale.jobs.common.media.images import DecodeError, decode
+    from nextscale.jobs.curate.pictures.measures import compute_signature
+
+    if takedowns.is_leftover(member) or member.is_document:
+        return takedowns.is_leftover(member)
+    try:
+        return takedowns.matcher.has_copy(compute_signature(decode(read_stored(member))))
+    except (DecodeError, DamagedTarError):
+        return False
+
+
+def _list_versions_of_images(home: str) -> list[OldVersion]:
+    return [one for one in list_old_versions(home) if _IMAGE_DATA.fullmatch(one.uri.removeprefix(f"{home}/"))]
 
 
 def _forget_runs(instance: dg.DagsterInstance, keys: Collection[dg.AssetKey]) -> None:

@@ -12,12 +12,8 @@ import pyarrow.parquet as pq
 import pytest
 
 import nextscale
-from nextscale.assets.home.images.moving import (
-    compact_images,
-    prune_images,
-    release_unindexed_tars,
-    remove_documents,
-)
+from nextscale.assets.home.images.dropping import compact_images, prune_images, remove_documents
+from nextscale.assets.home.images.moving import release_unindexed_tars
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import Counts
@@ -34,8 +30,8 @@ from nextscale.jobs.curate.documents import drawing_document
 from nextscale.jobs.curate.understanding.settings import WriteSettings
 from nextscale.jobs.curate.understanding.write import Writer
 from nextscale.pipelines.datasets.pipeline import pipeline_of
-from nextscale.pipelines.workspace.cleanup.disk_usage import remove_outputs
 from nextscale.pipelines.workspace.cleanup.image_usage import measure_images
+from nextscale.pipelines.workspace.cleanup.removal import remove_outputs
 
 FIRST, SECOND, THIRD = range(12), [0, 1, 2, 3, 4, 6, 11, 20], [0, 1, 2, 3, 6, 20, 21]
 

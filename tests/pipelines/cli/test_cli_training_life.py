@@ -20,7 +20,7 @@ from nextscale.jobs.train.progress import shown_progress
 from nextscale.jobs.train.so_far import measurements, name_of, sampled_steps, samples_at
 from nextscale.pipelines.build_definitions import build_definitions
 from nextscale.pipelines.project import project_from_environment
-from nextscale.pipelines.workspace.cleanup import disk_usage
+from nextscale.pipelines.workspace.cleanup import removal
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.models.resolve import stored_models
 from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
@@ -232,7 +232,7 @@ def test_clean_removes_only_what_nothing_needs_also_after_a_kill(trained, home, 
     with monkeypatch.context() as killed:
         remove = storage.remove
         killed.setattr(
-            disk_usage.storage, "remove", lambda uri: remove(uri) if uri.endswith(".parquet") else 1 / 0
+            removal.storage, "remove", lambda uri: remove(uri) if uri.endswith(".parquet") else 1 / 0
         )
         assert in_process("clean", "--yes").returncode == 1
     assert in_process("clean", "--yes").returncode == 0

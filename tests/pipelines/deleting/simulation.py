@@ -407,7 +407,7 @@ class Simulation:
             self.just_killed = record if is_known else None
         elif done.returncode == 0 or (done.returncode == 1 and "could not be repacked" in done.stderr):
             record.may_be_purged = record.is_purged = True
-        elif "matches nothing" not in done.stderr:
+        elif "no such sample or record" not in done.stderr:
             record.may_be_purged = True
             self.require_success("purge", done)
         elif is_known or not record.is_deleted:

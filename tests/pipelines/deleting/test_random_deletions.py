@@ -40,6 +40,7 @@ def play(simulation):
 
 
 @pytest.mark.integration
+@pytest.mark.core
 def test_every_kind_of_move_keeps_the_invariants(tmp_path):
     play(Simulation(tmp_path, 0, is_short=True))
 

@@ -15,11 +15,13 @@ HOME_AREAS = frozenset(
     {
         "raw",
         "curated",
+        "shared-images",
         "checkpoints",
         "evals",
         "benchmarks",
         "tokens",
         "packs",
+        "removed-packs",
         "what_if",
         "cache",
         "dagster",
