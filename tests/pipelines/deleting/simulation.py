@@ -453,7 +453,8 @@ class Simulation:
         command = " ".join(one for one in arguments if not one.startswith("--set="))
         command = command.replace(CURATE[-1], "<curation>")
         if done.returncode == KILLED:
-            self.note(f"{command}: killed at mutation {kill[0]}, {list_mutations(done)[-1]}")
+            # Dagster captures the output of a step, so the last mutations of a run may be missing.
+            self.note(f"{command}: killed at mutation {kill[0]}, {''.join(list_mutations(done)[-1:])}")
         elif is_logged:
             self.note(f"{command}: {describe_outcome(done)}")
         if any(sign in done.stdout + done.stderr for sign in ("Traceback (most", "This is a defect")):
