@@ -90,6 +90,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "jobs.ingest.sources.discover",
         "jobs.ingest.sources.places",
         "jobs.ingest.sources.shards",
+        "jobs.ingest.sources.survey.tree",
         "jobs.train.checkpoint_files",
         "jobs.train.family_losses",
         "jobs.train.progress",

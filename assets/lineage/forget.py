@@ -79,9 +79,10 @@ def plan_forgetting(home: LineageOutputs, project: Project, texts: Sequence[str]
             raise UserError("is neither a sample nor a record of a source", text, FORMS)
     found, known = find_samples(home, texts), read_forgotten(project.home).values()
     listed = {text for text in texts if any(_refers_to(text, one) for one in known)}
-    unknown = [text for text, ids in found.items() if not (ids or text in listed)]
+    # A file is hashed even if its name is on the list, because another image may have the same name.
+    unknown = [text for text, ids in found.items() if not ids]
     loose = {text: file for text in unknown if (file := find_loose_file(home, project.home, text))}
-    _require_known(home, project.home, [text for text in unknown if text not in loose])
+    _require_known(home, project.home, [text for text in unknown if text not in loose and text not in listed])
     # A file that names one record may also be part of others, as an edit's result is the next edit's input.
     own_files = [find_file_records(home, text) for text in texts if found[text]]
     ids = set[int]().union(*found.values(), *(one.names for one in own_files))

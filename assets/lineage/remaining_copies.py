@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 import pyarrow as pa
 
 from nextscale.assets.home.forgotten_images import SIGNATURES
-from nextscale.assets.home.images.contents import iter_contents, list_sizes
+from nextscale.assets.home.images.contents import iter_contents
 from nextscale.assets.home.images.references import locate_output, read_layout
 from nextscale.assets.lineage.by_content import (
     IMPORTED_RECORDS,
@@ -24,6 +24,7 @@ from nextscale.assets.lineage.forget import contains_any
 from nextscale.assets.lineage.match import Among, matching
 from nextscale.assets.pack.packing import HELD_OUT, PACKS
 from nextscale.infra.files import storage
+from nextscale.infra.files.walk import BROKEN_LINK
 from nextscale.infra.outputs.manifest import MANIFEST
 from nextscale.jobs.common.formats.tar_index import IMAGES, INDEX, with_suffix
 from nextscale.jobs.ingest.sources.fetched import LEDGER, URL_LEDGER
@@ -39,12 +40,18 @@ def find_remaining_copies(home: str, takedowns: Takedowns, sources: Sequence[str
     """Return each file of a home that has forgotten image data or cannot be checked, with advice.
 
     Args:
-        sources: the folders of the user's sources. Their files are skipped, also inside the home.
+        sources: the folders of the user's sources. A source inside the home is skipped.
     """
     own = tuple(f"{home}/{area}/" for area in HOME_AREAS)
-    skipped, listed = tuple(f"{one}/" for one in sources), list_sizes(home)
-    files = {uri: size for uri, size in listed.items() if uri.startswith(own) or not uri.startswith(skipped)}
-    found: dict[str, str] = {}
+    skipped = tuple(f"{one}/" for one in sources if f"{one}/".startswith(f"{home}/"))
+    listed, left_out = storage.list_everything(home)
+    files = {
+        one.uri: one.bytes for one in listed if one.uri.startswith(own) or not one.uri.startswith(skipped)
+    }
+    links = (uri for uri, why in left_out.items() if why == BROKEN_LINK and f"{uri}/".startswith(own))
+    found = dict.fromkeys(
+        links, "is a broken link, behind which outputs may be; mount its target, or delete it"
+    )
 
     def note_damage(uri: str) -> None:
         found[uri] = "is damaged, so it cannot be checked; delete it"

@@ -82,7 +82,7 @@ def forget(
     Nothing is retrained. The command lists the checkpoints that saw the documents, and the outputs of
     curation and extraction that still contain them. With `--purge`, it also deletes the images, thumbnails
     and tokens from those outputs, and the next `nextscale run` curates without them. A purge finds an
-    image by its bytes, so the path of any copy of the file works too. It then searches the home again, and
+    image by its bytes, so the path of an identical file works too. It then searches the home again, and
     exits with 1 if a copy remains.
 
     If the command is interrupted, run it again. If a stage cannot be repacked, its old packs are deleted
@@ -328,6 +328,8 @@ def _to_json(
         "purged": did.purge.folders if did.purge else [],
         "remaining": did.purge.copies if did.purge else {},
         "old_versions": len(did.purge.old_versions) if did.purge else 0,
+        "versions_error": str(did.purge.versions_error) if did.purge and did.purge.versions_error else None,
+        "unused_images": did.purge.unused_images if did.purge else 0,
         "waiting": did.waiting,
         "failed": {stage: str(error) for stage, error in did.failed.items()},
     }

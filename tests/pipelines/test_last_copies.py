@@ -1,12 +1,14 @@
 """`clean` keeps last copies and lineage, leaves no output with partial tars, and needs no free space."""
 
 import errno
+import json
 import os
 import shutil
 from itertools import count
 
 import pytest
 import webdataset
+from tests.jobs.web_pages import make_text, write_files
 from tests.pipelines.photo_homes import (
     CAPTIONED,
     TRAINING,
@@ -92,6 +94,21 @@ def test_a_purge_and_clean_keep_the_last_copies_until_their_source_is_named(home
     assert "is no source of this home" in call(home, *EVERY_OPTION, "--delete-last-copies", "other").stderr
     succeed(home, *EVERY_OPTION, "--delete-last-copies", "photos")
     assert list_held(home) == []
+
+
+def test_the_last_copy_of_a_text_stays(home):
+    rows = (
+        json.dumps({"text": f"The {make_text(words, words)} and that with the end."}) for words in (60, 90)
+    )
+    write_files(home.parent / "texts", {"rows.jsonl": "\n".join(rows)})
+    succeed(home, "run", "--select", "text/mixed", "--set", "sources.text={kind: jsonl, uri: texts}")
+    (first,) = {path.parents[1] for path in home.glob("curated/text/mixed/**/*.tar")}
+    succeed(home, "run", "--select", "text/mixed", "--set", "curation.text.filters.min_words=80")
+    (home.parent / "texts").rename(home.parent / "unplugged")
+    succeed(home, *EVERY_OPTION)
+    assert first.exists()
+    succeed(home, *EVERY_OPTION, "--delete-last-copies", "texts")
+    assert not first.exists()
 
 
 def test_stale_images_are_removed_while_their_source_can_be_read(home):

@@ -119,6 +119,22 @@ def test_a_photo_without_any_record_is_refused_by_name_and_purged_by_its_bytes(h
         assert 3 not in list_held(home)
 
 
+def test_another_image_with_a_forgotten_name_is_purged_too(home):
+    for number in (1, 4):
+        (folder := home.parent / f"request-{number}").mkdir()
+        (folder / "IMG_1.jpg").write_bytes(make_photo(number))
+        succeed(home, "forget", str(folder / "IMG_1.jpg"), *PURGE)
+    assert without(list_held(home), 3) == [0, 2, 5, 6, 7]
+
+
+@pytest.mark.parametrize("area", ["shared-images", "tokens"])
+def test_a_purge_fails_while_a_part_of_the_home_is_not_mounted(home, area):
+    shutil.rmtree(home / area, ignore_errors=True)
+    (home / area).symlink_to("nowhere")
+    done = call(home, "forget", "02.jpg", *PURGE)
+    assert (done.returncode, f"{home}/{area}: " in done.stderr, "link" in done.stderr) == (1, True, True)
+
+
 def test_an_unused_resized_copy_is_purged_although_last_copies_stay(home):
     Image.open(io.BytesIO(make_photo(3))).resize((90, 90)).save(home.parent / "photos/small.png")
     update(home)
@@ -150,10 +166,13 @@ def test_a_purge_that_has_missed_a_tar_fails(home, monkeypatch):
     assert (done.returncode, f"{home}/shared-images/" in done.stderr) == (1, True)
 
 
-def test_a_half_written_tar_is_purged(home):
+@pytest.mark.parametrize("is_linked", [False, True])
+def test_a_half_written_tar_is_purged(home, is_linked):
+    if is_linked:
+        (home / "curated").symlink_to((home / "curated").rename(home.parent / "other-disk"))
     (find_oldest(home, "captioned") / "data/.publishing-0").write_bytes(make_photo(2))
     succeed(home, "forget", "02.jpg", *PURGE)
-    assert 2 not in list_held(home)
+    assert 2 not in list_held(home) + list_held(home / "curated")
 
 
 def test_a_bucket_keeps_its_old_versions_until_they_are_asked_for(tmp_path, s3_root, monkeypatch):

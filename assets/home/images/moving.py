@@ -9,7 +9,7 @@ from __future__ import annotations
 import os
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from itertools import chain
 from pathlib import Path
@@ -57,7 +57,8 @@ def lock_images(home: str, on_wait: Callable[[], None] = lambda: None) -> Iterat
         except (OSError, DiskFullError) as error:
             if not is_disk_full(error):
                 raise
-        _complete_renaming(home)
+        with suppress(DiskFullError):  # `clean` makes room, and then tries again.
+            _complete_renaming(home)
         yield
 
 
@@ -73,6 +74,7 @@ def release_outputs(home: str, folders: Collection[str], *, keep_unused: bool = 
 
     With `keep_unused`, their other tars move too, so that deleting the folders loses no image.
     """
+    _complete_renaming(home)
     curated = {one for one in folders if one.startswith(f"{home}/curated/")}
     if tars := [uri for uri in list_sizes(*curated) if uri.endswith(".tar")]:
         references = References(home, curated)
@@ -135,7 +137,10 @@ def update_index(index: TarIndex, members: Sequence[Member]) -> None:
 
 
 def move_tars(home: str, tars: Iterable[str], references: References) -> None:
-    """Move whole tars from their outputs to `shared-images/`, without reading them. A disk needs no room."""
+    """Move whole tars from their outputs to `shared-images/`.
+
+    A disk needs room only for the indexes. A tar is read only if it has no index.
+    """
 
     def move(uri: str) -> Sequence[Member] | None:
         if not storage.exists(uri):
@@ -165,6 +170,7 @@ def replace_tars(
     Raises:
         DiskFullError: the disk has no room for some tar, even alone. All other tars have been replaced.
     """
+    _complete_renaming(home)
     deleted, written, moved = set[str](), set[str | None](), dict[str, Sequence[Member]]()
     failure = None
 
@@ -175,7 +181,7 @@ def replace_tars(
     def finish_batch() -> None:
         written.update(one.tar for members in moved.values() for one in members)
         _redirect_users(home, moved, references)
-        delete_files(old := sorted(moved.keys() - written))
+        delete_files(old := sorted(one for one in moved if one not in written))
         deleted.update(old)
         moved.clear()
 
@@ -219,7 +225,7 @@ def _redirect_users(home: str, moved: Mapping[str, Sequence[Member]], references
 
 
 def _complete_renaming(home: str) -> None:
-    """Point the indexes at the tars that an interrupted command has renamed."""
+    """Point the indexes at the tars that were renamed before a kill, or before the disk ran full."""
     if renamed := renaming.read_renamed(home):
         done = {old: new for old, new in renamed.items() if not storage.exists(old) and storage.exists(new)}
         _redirect_users(home, {old: read_layout(new) for old, new in done.items()}, References(home))

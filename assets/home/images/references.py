@@ -9,6 +9,7 @@ from collections.abc import Collection, Iterable, Sequence
 from itertools import compress
 
 from nextscale.assets.home.images.checksum_set import ChecksumSet
+from nextscale.assets.home.images.renaming import read_renamed
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.jobs.common.formats.known_images import read_indexes
@@ -54,7 +55,8 @@ class References:
 
     def __init__(self, home: str, without: Collection[str] = ()) -> None:
         """Read the indexes of all outputs except the folders `without`."""
-        _require_reachable(storage.join(home, "curated"))
+        for area in ("curated", IMAGES):
+            _require_reachable(storage.join(home, area))
         self.users = defaultdict[str, list[str]](list)
         """The tars whose indexes refer to each file, by the file's URI."""
         self.shared_bytes = 0
@@ -70,6 +72,10 @@ class References:
                 self.users[tar].append(index.uri)
             self.shared_bytes += sum(one.size for one in index.members if one.tar not in (None, index.uri))
             self._checksums.add([one for one in index.members if not one.is_pruned])
+        # A renamed tar is in use under its new name, although the indexes do not say so yet.
+        for old, new in read_renamed(home).items():
+            if old in self.users:
+                self.users[new] += self.users[old]
 
     def select_used(self, members: Sequence[Member]) -> list[Member]:
         """Return the members whose checksum is in any index, wherever that index points.

@@ -50,7 +50,7 @@ class CleaningPlan:
     last_copies: frozenset[str]
     """The outputs that are neither removed nor pruned, only because they have last copies."""
     replaced: tuple[list[Place], set[str]]
-    """The current outputs whose records name replaced inputs, and the folders of these inputs."""
+    """The current outputs whose provenance names replaced inputs, and the folders of these inputs."""
 
     def measure_freed(self, folders: Collection[str]) -> int:
         """Return the bytes that removing some of the `folders` frees."""
@@ -83,7 +83,7 @@ class CleaningPlan:
         if self.pruning[0]:
             prune_images(home, *self.pruning)
         failure = self._rewrite_tars()
-        if failure:  # Room is worth more than the order now.
+        if failure:  # The disk is full, so the measures go early, although a kill would then lose the names.
             remove_outputs(home, [one for one in measures if one not in replaced])
         for place in outdated:
             record_current_inputs(self.project, place)

@@ -23,7 +23,7 @@ from nextscale.assets.home.images.references import locate_output
 from nextscale.assets.home.images.restoring import find_unreadable_tars
 from nextscale.assets.home.images.sharing import writes_documents
 from nextscale.assets.home.locate import Place, describe
-from nextscale.assets.lineage.by_content import IMPORTED_RECORDS, is_download
+from nextscale.assets.lineage.by_content import IMPORTED_RECORDS, get_key, is_download
 from nextscale.assets.partitions import partition_keys
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
@@ -97,7 +97,7 @@ class Needs:
         return sorted(set(outputs) - needed, key=lambda folder: (-order.get(folder, len(order)), folder))
 
     def find_removable_checkpoints(self, checkpoints: Iterable[str], removed: Collection[str]) -> list[str]:
-        """Return the checkpoints of finished trainings that stay although the outputs `removed` go.
+        """Return the checkpoints that may be deleted from the finished trainings that are not `removed`.
 
         The checkpoints of a pinned model, and a checkpoint that another training starts from, are left out.
         """
@@ -145,10 +145,10 @@ class Needs:
         return sorted(kept - whole), sorted(kept & whole)
 
     def find_replaced_inputs(self) -> tuple[list[Place], set[str]]:
-        """Return the current outputs whose records name replaced inputs, and these inputs with their own.
+        """Return the current outputs whose provenance names replaced inputs, and those inputs' ancestry.
 
-        A record becomes a model's lineage once its output is stale, so it must name the current inputs before
-        the replaced ones are deleted.
+        Once an output is stale, a model's lineage follows its stored provenance. That must therefore name the
+        current inputs before the replaced inputs are deleted.
         """
         project = self._workspace.project()
         places = [one.place for one in self._stored if one.is_current]
@@ -209,14 +209,17 @@ def _is_copy_of_source(folder: str) -> bool:
 
 
 def _iter_intact_records(own: Mapping[str, int], files: Mapping[str, int]) -> Iterator[list[Member]]:
-    """Yield the readable images of each tar among an output's files, or its documents if it has no image."""
+    """Yield the readable images of each tar among an output's files, and its documents that have no image."""
+
+    def is_intact(member: Member) -> bool:
+        if member.tar is None:
+            return not member.is_pruned
+        return files.get(member.tar) == member.tar_size and with_suffix(member.tar, DAMAGED) not in files
+
     for index in iter_contents({uri: size for uri, size in own.items() if not is_download(uri)}):
-        images = [one for one in index.members if not one.is_document]
-        yield [
-            one
-            for one in images or index.members
-            if one.tar and files.get(one.tar) == one.tar_size and with_suffix(one.tar, DAMAGED) not in files
-        ]
+        illustrated = {get_key(one) for one in index.members if not one.is_document}
+        records = (one for one in index.members if not (one.is_document and get_key(one) in illustrated))
+        yield list(filter(is_intact, records))
 
 
 def _rank_holder(folder: str, files: Collection[str]) -> tuple[float, str]:

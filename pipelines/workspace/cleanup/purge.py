@@ -29,9 +29,11 @@ from nextscale.assets.lineage.stale_outputs import home_with_stale_outputs
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.files.object_versions import OldVersion, delete_versions, list_old_versions
+from nextscale.infra.files.walk import walk
 from nextscale.jobs.common.formats.tar_index import DamagedTarError, Member
 from nextscale.jobs.common.formats.tar_reader import read_stored
 from nextscale.jobs.ingest.sources.places import roots
+from nextscale.jobs.ingest.sources.survey.tree import HOME_AREAS
 from nextscale.pipelines.workspace.cleanup.disk_usage import require_idle
 from nextscale.pipelines.workspace.cleanup.needs import Needs
 from nextscale.pipelines.workspace.cleanup.removal import remove_outputs
@@ -71,7 +73,7 @@ def purge_home(workspace: Workspace, instance: dg.DagsterInstance) -> PurgeResul
     home = workspace.home
     with lock_images(home):
         require_idle(workspace)  # A run may have started while the user was asked to confirm.
-        storage.clear_unfinished(home)  # A killed job leaves half-written tars.
+        _remove_temporary_files(home)
         takedowns = _list_all_samples(workspace)
         # The sources are checked first, because curation is no longer finished after the purge.
         needs = Needs(workspace, stored_models(workspace))
@@ -114,6 +116,14 @@ def check_purge(workspace: Workspace, result: PurgeResult, *, deletes_versions: 
         delete_versions(result.old_versions)
         result.deleted_versions = len(result.old_versions)
         result.old_versions = _list_versions_of_images(home)
+
+
+def _remove_temporary_files(home: str) -> None:
+    """Delete the half-written files that killed jobs have left, also behind links to other disks."""
+    for area in () if storage.is_remote(home) else HOME_AREAS:
+        for path, *_ in list(walk(storage.join(home, area), storage.is_leftover, {})):
+            if Path(path).name.startswith(storage.TEMPORARY_PREFIX):
+                storage.remove(path)
 
 
 def _list_all_samples(workspace: Workspace) -> Takedowns:

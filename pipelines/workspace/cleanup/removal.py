@@ -57,11 +57,17 @@ def _list_markers(folder: str) -> list[str]:
     return [*(uri for uri in uris if uri.endswith(f"/{MANIFEST}")), *filter(_MARKERS.fullmatch, uris)]
 
 
+def _resolve(uri: str) -> str:
+    return uri if storage.is_remote(uri) else os.path.realpath(uri)
+
+
 def _make_room(home: str, folders: Sequence[str], keep_images: bool) -> None:
     """Delete everything in some outputs, except the tars that must move and the files that describe these."""
     used = References(home, folders).users
     for folder in (one for one in folders if not os.path.islink(one)):
-        files = list_sizes(folder)
+        root = _resolve(folder)
+        # A listing follows links, whose targets are not the output's own files.
+        files = [uri for uri in list_sizes(folder) if _resolve(uri).startswith(f"{root}/")]
         moving = [uri for uri in files if uri.endswith(".tar") and (keep_images or uri in used)]
         kept = {with_suffix(uri, suffix) for uri in moving for suffix in (".tar", INDEX, DAMAGED)}
         delete_files([*_list_markers(folder), *(uri for uri in files if uri not in kept)])

@@ -67,9 +67,9 @@ class SourceAccess:
     def __init__(
         self, workspace: Workspace, stored: Sequence[StoredOutput], given_up: Collection[str]
     ) -> None:
-        """Collect the sources of the current recipe and of the `stored` outputs, given inputs first.
+        """Collect the sources of the current recipe and of the `stored` outputs.
 
-        The sources named in `given_up` never count as unreadable.
+        `stored` must be in dependency order. The sources in `given_up` never count as unreadable.
 
         Raises:
             UserError: a name in `given_up` is no source of the home.
@@ -130,10 +130,12 @@ class SourceAccess:
             )
         except (UserError, OSError) as error:
             return error.what if isinstance(error, UserError) else one_line(error)
-        gone = _read_listings(latest | self._listings[key]) - now
-        if stand_in := _find_unmounted(source, {name for name, *_ in gone} - {name for name, *_ in now}):
+        by_listing = {one: _read_listing(one) - now for one in latest | self._listings[key]}
+        gone = set[_File]().union(*by_listing.values())
+        missing = {name for name, *_ in gone}.difference(name for name, *_ in now)
+        if stand_in := _find_unmounted(source, missing):
             return f"{stand_in} has lost all of its files, as if a disk were not mounted"
-        if changed := gone & _read_listings(latest) if is_curated else gone:
+        if changed := set[_File]().union(*(by_listing[one] for one in latest)) if is_curated else gone:
             return f"{min(changed)[0]} has gone or changed, and no run has curated the source since"
         return None
 
@@ -157,8 +159,8 @@ def _list_files(shards: Iterable[Shard]) -> set[_File]:
     return {(file.uri, file.bytes, file.version) for shard in shards for file in shard.files}
 
 
-def _read_listings(folders: Iterable[str]) -> set[_File]:
-    return _list_files(shard for one in folders if storage.is_there(one) for shard in read_shards(one))
+def _read_listing(folder: str) -> set[_File]:
+    return _list_files(read_shards(folder)) if storage.is_there(folder) else set()
 
 
 def _find_unmounted(source: Source, missing: Iterable[str]) -> str | None:
