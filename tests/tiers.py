@@ -27,6 +27,7 @@ PARTS = {
     "api": ("pipelines/api/", "pipelines/cli/test_cli_plugins", "pipelines/cli/test_cli_own_judges"),
     "commands": ("pipelines/cli/", "releases/"),
     "scheduling": ("pipelines/test_scheduling", "pipelines/test_changing_sources"),
+    "deleting": ("pipelines/deleting/", "pipelines/test_last_copies", "pipelines/test_purges"),
     "workflows": ("pipelines/",),
     "assets": ("assets/", "examples/"),
     "workers": tuple(f"jobs/train/test_train_{name}" for name in ("elastic", "harness", "kill")),

@@ -33,7 +33,7 @@ jobs:
           - { step: kill }
           - { step: integration, parts: fine-tuning guide tutorials web-ui api scheduling }
           - { step: integration, parts: commands }
-          - { step: integration, parts: workflows assets }
+          - { step: integration, parts: deleting workflows assets }
           - { step: integration, parts: workers training reinforcement benchmarks }
           - { step: integration, parts: curation tokens model rest }
     # Debian has Chromium as a package. Ubuntu has it only as a snap, which cannot read the tests' folders.
@@ -113,6 +113,7 @@ jobs:
           - api
           - commands
           - scheduling
+          - deleting
           - workflows
           - assets
           - workers

@@ -21,7 +21,7 @@ import pytest
 from tests.pipelines.deleting.simulation import MOVES, Simulation
 from tests.pipelines.deleting.sources import NOUNS
 
-pytestmark = pytest.mark.usefixtures("forked_python")
+pytestmark = pytest.mark.usefixtures("forked_python", "ray_session")
 
 SEEDS = [int(seed) for seed in os.environ.get("NEXTSCALE_DELETION_SEEDS", "1 2 3").split()]
 
