@@ -289,12 +289,13 @@ def _print_purge(purge: PurgeResult) -> None:
     if purge.folders:
         again = "`nextscale run` curates without them, and retrains the models that saw the curated images"
         print(f"purged from {len(purge.folders):,} outputs; {again}. Your source still has its files")
-    for source in purge.unreadable if purge.unused_images else ():
-        print(
-            f"{source.describe()}, so {purge.unused_images:,} unused images stay as last copies. A cropped "
-            f"or blurred copy among them is not recognised; to remove them all: nextscale clean --compact "
-            f"{source.format_options()}"
-        )
+    if purge.unused_images:
+        for source in purge.unreadable:
+            print(source.describe())
+        print(f"unused images that stay as last copies: {purge.unused_images:,}")
+        options = " ".join(source.format_options() for source in purge.unreadable)
+        command = f"nextscale clean --compact {options}"
+        print(f"a cropped or blurred copy may be among them; to remove them all: {command}")
     if purge.deleted_versions:
         print(f"deleted old versions in the bucket: {purge.deleted_versions:,}")
     if purge.versions_error:

@@ -123,7 +123,7 @@ def test_unused_shared_images_stay_while_the_source_is_unplugged(home):
     succeed(home, "clean", "--yes")
     unplug(home)
     succeed(home, *EVERY_OPTION)
-    assert "1 unused images stay" in succeed(home, "forget", "02.jpg", "--purge", "--yes")
+    assert "stay as last copies: 1" in succeed(home, "forget", "02.jpg", "--purge", "--yes")
     assert list_held(home) == without(range(8), 2)
 
 

@@ -24,7 +24,7 @@ from nextscale.jobs.common.formats.curated_tars import captioned_units, iter_uni
 from nextscale.jobs.common.formats.known_images import KnownImages, add_index, read_indexes
 from nextscale.jobs.common.formats.tar_index import DamagedTarError
 from nextscale.jobs.common.formats.tar_reader import CuratedTar
-from nextscale.jobs.common.formats.tar_writer import SharingOutput, publish_documents
+from nextscale.jobs.common.formats.tar_writer import SharingOutput, publish_documents, share_whole_tars
 from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.curate.documents import drawing_document
 from nextscale.jobs.curate.understanding.settings import WriteSettings
@@ -170,8 +170,19 @@ def update(home):
     publish(home, 4, [*THIRD[1:], 22, 23], [locate(home, 3)])
 
 
+def finish_partly_shared(home):
+    """Finish an output whose first tar refers to stored images, and whose second tar has only new images."""
+    if not Path(folder := locate(home, 4), "manifest.parquet").exists():
+        publish(home, 4, [*THIRD[:6], 22, 23], [locate(home, 3)])
+    manifest = read_manifest(folder)
+    files = share_whole_tars(Output(folder), manifest.files)
+    assert Output(folder).commit(manifest.model_copy(update={"files": tuple(files)})).hash == manifest.hash
+    assert list(Path(folder).glob("data/*.tar")) == []
+    assert read(folder) == make_documents([*THIRD[:6], 22, 23])
+
+
 @pytest.mark.integration
-@pytest.mark.parametrize("operation", [update, clean, prune, purge])
+@pytest.mark.parametrize("operation", [update, finish_partly_shared, clean, prune, purge])
 def test_a_kill_before_any_write_loses_nothing_and_changes_no_byte(tmp_path, monkeypatch, operation):
     publish_versions(tmp_path / "start")
     operation(whole := shutil.copytree(tmp_path / "start", tmp_path / "whole"))
