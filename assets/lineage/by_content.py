@@ -10,6 +10,7 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Collection, Iterable, Iterator
+from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any
@@ -24,10 +25,12 @@ from nextscale.assets.home.images.contents import iter_contents, list_sizes
 from nextscale.assets.lineage.embedded_images import iter_embedded_images
 from nextscale.assets.lineage.home import LineageOutputs, catalogue_rows
 from nextscale.assets.lineage.match import Among, Condition, Showing, matching
+from nextscale.infra.families import families_with_records
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.document import format_id, parse_id
-from nextscale.jobs.common.formats.tar_index import Member, TarIndex
+from nextscale.jobs.common.formats.tar_index import IMAGES, DamagedTarError, Member, TarIndex
+from nextscale.jobs.common.formats.tar_reader import read_stored
 from nextscale.jobs.curate.forgotten import ForgottenImages
 
 IMPORTED_RECORDS = ".records.parquet"
@@ -131,6 +134,23 @@ def list_shown_images(tars: Iterable[TarIndex], keys: Collection[str]) -> set[by
     """Return the checksums of the images of some documents, given by their hex ids."""
     members = (one for index in tars for one in index.members)
     return {one.sha256 for one in members if not one.is_document and get_key(one) in keys}
+
+
+def list_stored_frames(home: str, takedowns: Takedowns) -> set[bytes]:
+    """Return the checksums of the frames and documents of forgotten clips in `shared-images/`.
+
+    A frame has no signature, but a tar that was moved whole still has the document that names its clip.
+    """
+    clips, found = set(filter(None, takedowns.signatures["clip"].to_pylist())), set[bytes]()
+    drops = storage.list_folders(storage.join(home, IMAGES)) if clips else []
+    videos = (one for one in drops if one.rpartition("-")[0] in families_with_records("video"))
+    files = list_sizes(*(storage.join(home, IMAGES, one) for one in videos))
+    for index in (one for one in iter_contents(files) if one.uri in files):
+        for member in (one for one in index.members if one.is_document):
+            with suppress(DamagedTarError):
+                if json.loads(read_stored(member))["metadata"].get("source") in clips:
+                    found.update(one.sha256 for one in index.members if get_key(one) == get_key(member))
+    return found
 
 
 def iter_curated_tars(*folders: str) -> Iterator[TarIndex]:

@@ -15,6 +15,7 @@ from nextscale.assets.lineage.record_files import find_file_records
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import format_id
+from nextscale.jobs.curate.forgotten import list_files
 from nextscale.jobs.ingest.sources.places import video_of
 
 DIGITS = 16
@@ -173,11 +174,12 @@ def _samples(home: LineageOutputs, texts: Sequence[str], hits: Iterable[Hit]) ->
 
 def _identify_content(row: Row) -> list[object]:
     """Return a row's sample id, and the checksums of its files, which survive a change of its texts."""
-    return [row["sample_id"], *([str(row["sha256"])] if row.get("sha256") else [])]
+    checksums = tuple(one["sha256"] for one in list_files(row) if one["sha256"])
+    return [row["sample_id"], *([checksums] if checksums else [])]
 
 
 def _rows(stage: Place, column: str, condition: Condition) -> Iterator[Row]:
-    return catalogue_rows(stage, {column: condition}, ["sample_id", "source", "stage", "sha256"])
+    return catalogue_rows(stage, {column: condition}, ["sample_id", "source", "stage", "sha256", "pictures"])
 
 
 def _refuse_ambiguous(text: str, found: list[str], what: str) -> None:

@@ -99,7 +99,7 @@ def forget(
     from nextscale.assets.lineage.stale_outputs import home_with_stale_outputs
     from nextscale.jobs.curate.pictures.stored_copies import find_altered_copies
     from nextscale.pipelines.workspace.cleanup.disk_usage import require_idle
-    from nextscale.pipelines.workspace.cleanup.purge import check_purge, purge_home
+    from nextscale.pipelines.workspace.cleanup.purge import check_purge, find_untraceable_frames, purge_home
     from nextscale.pipelines.workspace.home import resume
 
     if delete_versions and not purge:
@@ -126,6 +126,7 @@ def forget(
             _repack(workspace, instance, done)
     if done and done.purge:
         check_purge(workspace, done.purge, deletes_versions=delete_versions)
+        done.purge.copies |= find_untraceable_frames(workspace.home, plan, done.purge)
     if as_json:
         print(json.dumps(_to_json(workspace, plan, entries, copies, done)))
     elif done:
@@ -195,9 +196,7 @@ def _require_purged(purge: PurgeResult | None, home: str) -> None:
     if purge and purge.copies:
         uri, advice = next(iter(purge.copies.items()))
         others = f", and in {len(purge.copies) - 1:,} more files" if len(purge.copies) > 1 else ""
-        raise UserError(
-            f"the purge is incomplete: a copy may remain here{others}", uri, f"This file {advice}"
-        )
+        raise UserError(f"the purge is incomplete: a copy may remain here{others}", uri, f"It {advice}")
     if purge and purge.old_versions:
         count = len(purge.old_versions)
         what = f"the purge is incomplete: the bucket keeps {count:,} old versions of files with image data"

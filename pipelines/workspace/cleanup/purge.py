@@ -21,16 +21,24 @@ from nextscale.assets.home.forgotten_images import update_signatures
 from nextscale.assets.home.frozen_outputs import unfreeze
 from nextscale.assets.home.images.dropping import compact_images, erase_unused_images
 from nextscale.assets.home.images.moving import find_partly_shared, lock_images, share_outputs
-from nextscale.assets.lineage.by_content import Takedowns, find_unlisted, iter_curated_tars, list_shown_images
+from nextscale.assets.lineage.by_content import (
+    Takedowns,
+    find_unlisted,
+    iter_curated_tars,
+    list_shown_images,
+    list_stored_frames,
+)
 from nextscale.assets.lineage.forget import add_checkpoints
 from nextscale.assets.lineage.purge import find_unfinished, purge
 from nextscale.assets.lineage.remaining_copies import find_remaining_copies
 from nextscale.assets.lineage.stale_outputs import home_with_stale_outputs
+from nextscale.assets.lineage.trace import RecordTrace
 from nextscale.infra.errors import UserError
+from nextscale.infra.families import families_with_records
 from nextscale.infra.files import storage
 from nextscale.infra.files.object_versions import OldVersion, delete_versions, list_old_versions
 from nextscale.infra.files.walk import walk
-from nextscale.jobs.common.formats.tar_index import DamagedTarError, Member
+from nextscale.jobs.common.formats.tar_index import IMAGES, DamagedTarError, Member
 from nextscale.jobs.common.formats.tar_reader import read_stored
 from nextscale.jobs.ingest.sources.places import roots
 from nextscale.jobs.ingest.sources.survey.tree import HOME_AREAS
@@ -118,6 +126,19 @@ def check_purge(workspace: Workspace, result: PurgeResult, *, deletes_versions: 
         result.old_versions = _list_versions_of_images(home)
 
 
+def find_untraceable_frames(home: str, plan: RecordTrace, result: PurgeResult) -> dict[str, str]:
+    """Return the folders whose unused images may be frames of a purged clip, each with advice.
+
+    Only a clip's document identifies its frames. If `clean` has removed that document, and unused images had
+    to stay as last copies, the purge cannot tell whether it is complete.
+    """
+    traced = {fate.place.asset.family for fate in plan.fates} & set(families_with_records("video"))
+    untraced = traced - {one.fate.place.asset.family for one in plan.documents}
+    drops = storage.list_folders(storage.join(home, IMAGES)) if untraced and result.unused_images else []
+    advice = "may have unused frames of the clip; make the sources readable, run the recipe, and purge again"
+    return {storage.join(home, IMAGES, one): advice for one in drops if one.rpartition("-")[0] in untraced}
+
+
 def _remove_temporary_files(home: str) -> None:
     """Delete the half-written files that killed jobs have left, also behind links to other disks."""
     for area in () if storage.is_remote(home) else HOME_AREAS:
@@ -133,7 +154,8 @@ def _list_all_samples(workspace: Workspace) -> Takedowns:
     while new := find_unlisted(outputs, takedowns := Takedowns.read(home), iter_curated_tars(curated)):
         add_forgotten(home, add_checkpoints(home, new))
         update_signatures(home)
-    add_checksums(home, list_shown_images(iter_curated_tars(curated), takedowns.keys))
+    shown = list_shown_images(iter_curated_tars(curated), takedowns.keys)
+    add_checksums(home, shown | list_stored_frames(home, takedowns))
     return Takedowns.read(home)
 
 
