@@ -46,7 +46,7 @@ class Takedowns:
     signatures: pa.Table
     """The table of `forgotten_images.py`."""
     shown: frozenset[bytes]
-    """The checksums of all images of forgotten documents, including those that other documents show too."""
+    """The checksums of all images of forgotten documents. A remaining document may show such an image too."""
 
     @classmethod
     def read(cls, home: str) -> Takedowns:

@@ -272,7 +272,7 @@ def _report_damage(uri: str, name: str) -> DamagedTarError:
 
 
 def _advise(uri: str) -> str:
-    """Return how to get a tar's images back. A run restores only those that an index lists."""
+    """Return the advice for a damaged tar. A run restores only the images that an index lists."""
     if uri.split("/")[-2:-1] != ["data"] or storage.exists(with_suffix(uri, INDEX)):
         return RESTORE
     return f"Remove the folder {uri.rpartition('/data/')[0]}, then run the recipe again"

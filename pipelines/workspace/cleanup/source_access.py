@@ -90,7 +90,7 @@ class SourceAccess:
         self._explain = cache(self._explain_unreadable)
 
     def find_unreadable(self, folder: str | None = None) -> list[UnreadableSource]:
-        """Return the unreadable sources of an output folder, or without a folder those of the current recipe.
+        """Return the unreadable sources of an output folder, or of the current recipe if `folder` is None.
 
         An output whose inputs are unknown may come from any source of its family, or else of the home.
         """
