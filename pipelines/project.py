@@ -16,6 +16,7 @@ from nextscale.infra.config.yaml_model import load_yaml_model
 from nextscale.infra.files import storage
 from nextscale.infra.plugins.trust import trust
 from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.recipe.includes import parse_recipe
 
 if TYPE_CHECKING:
     from nextscale.pipelines.workspace.home import Workspace
@@ -30,7 +31,7 @@ def load_recipe(path: str | None = None, overrides: list[str] | None = None) -> 
         UserError: the file cannot be read or is invalid. The message names the file and line.
     """
     chosen = path or os.environ.get(RECIPE_VARIABLE) or DEMO_RECIPE
-    recipe = load_yaml_model(Recipe, chosen, overrides)
+    recipe = load_yaml_model(Recipe, chosen, overrides, parse=parse_recipe)
     if path or not _is_stored(chosen):
         trust(recipe)
     return recipe

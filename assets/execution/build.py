@@ -39,7 +39,7 @@ from nextscale.assets.execution.check_results import convert_verdicts, repeat_ch
 from nextscale.assets.execution.cpu_fallback import apply_fallback, fall_back_to_cpus
 from nextscale.assets.execution.early_drops import find_awaited_output
 from nextscale.assets.execution.gpu_setup import check_gpu_setup_of, check_gpu_use_of
-from nextscale.assets.execution.memory_check import check_gpus_of, fit_spec_to_gpus
+from nextscale.assets.execution.memory_check import check_gpus_of, check_main_memory_of, fit_spec_to_gpus
 from nextscale.assets.execution.metadata import output_metadata, page_description
 from nextscale.assets.execution.model_check import check_models_of
 from nextscale.assets.execution.plugin_check import check_plugins_of, require_trusted_plugins
@@ -389,6 +389,7 @@ def _check_remaining_steps(
         report.log(line)
     for line in check_gpu_use_of(project, remaining):
         report.log(f"warning: {line}")
+    check_main_memory_of(project, remaining)
     check_models_of(project, remaining, runs=True)
     check_plugins_of(project, remaining)
     # `_prepare_job` checks the training's own memory, with the settings that were given at launch.

@@ -1,4 +1,4 @@
-"""This module checks that jobs fit into GPU memory, and chooses the settings that make a training fit."""
+"""This module checks that jobs fit into memory, and chooses the settings that make a training fit."""
 
 from __future__ import annotations
 
@@ -12,10 +12,11 @@ from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.infra.hardware.gpu_checks import describe_missing_bf16, describe_mixed_gpus, transport_report
 from nextscale.infra.hardware.gpu_presence import may_have_gpu
-from nextscale.infra.hardware.machines import Machine
+from nextscale.infra.hardware.machines import Machine, read_memory_gib
 from nextscale.infra.job import JobSpec
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.fingerprints.pins import apply_pins
+from nextscale.jobs.common.fingerprints.shipped_models import find_shipped
 from nextscale.jobs.plan.preflight.memory import check_memory, fit_job, hardware_of
 
 
@@ -44,6 +45,27 @@ def check_gpus_of(project: Project, assets: Sequence[JobAsset], but: JobAsset | 
     jobs.pop(but.key if but else "", None)
     warnings += check_memory(apply_pins(project.home, project.recipe), jobs, hardware)
     return [*lines, *(f"warning: {line}" for line in warnings if line)]
+
+
+def check_main_memory_of(project: Project, assets: Sequence[JobAsset]) -> None:
+    """Check that this machine can hold the recipe's language model, if the assets train it on its CPU.
+
+    Raises:
+        UserError: the model does not fit into main memory.
+    """
+    recipe = project.recipe
+    trains = any(asset.key.removeprefix("training/") in recipe.stages for asset in assets)
+    if (
+        not trains
+        or recipe.runs_on_cluster
+        or not recipe.model.pretrained
+        or find_shipped(recipe.model.pretrained)
+    ):
+        return
+    if recipe.device == "cpu" or hardware_of(recipe, machines_of(project), is_cluster=False) is None:
+        from nextscale.jobs.plan.preflight.language_model import require_main_memory
+
+        require_main_memory(recipe, read_memory_gib())
 
 
 def fit_spec_to_gpus(project: Project, asset: JobAsset, spec: JobSpec[Any], report: Reporter) -> JobSpec[Any]:

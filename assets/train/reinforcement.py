@@ -12,7 +12,7 @@ from nextscale.assets.curate.embedding_stages import StageEncoder
 from nextscale.assets.evaluate import benchmarks, evaluation, metrics
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.train.reward_changes import read_changes
-from nextscale.assets.train.training import GPUS, METRICS, RESUMABLE, STANDARD_ERRORS
+from nextscale.assets.train.training import GPUS, METRICS, RESUMABLE, STANDARD_ERRORS, list_language_checks
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import Resources
 from nextscale.jobs.common.recipe import Recipe
@@ -65,7 +65,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             inputs=inputs,
             settings=lambda recipe, _: _training_settings(recipe),
             description=f"The transformer after reinforcement learning (GRPO). Rewards: {judges}.",
-            checks=(REWARDED, RESUMABLE),
+            checks=(REWARDED, RESUMABLE, *list_language_checks(recipe)),
             thresholds=_NOT_FINGERPRINTED,
             at_launch=("reinforcement", AT_LAUNCH),
             resources=Resources(gpus=GPUS[recipe.device]),

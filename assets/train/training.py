@@ -17,7 +17,9 @@ from nextscale.assets.checks import Check, Published, Verdict, no_problems
 from nextscale.assets.job_asset import JobAsset
 from nextscale.infra.files import storage
 from nextscale.infra.job import Resources
+from nextscale.jobs.common.fingerprints.shipped_models import find_shipped
 from nextscale.jobs.common.recipe import Device, Recipe
+from nextscale.jobs.train.prose_settings import MAX_RISE, PROSE, ProseLoss
 from nextscale.jobs.train.settings import BEST, HOW_IT_RUNS, IN_PACKS, TrainSettings
 
 METRICS = "data/metrics.parquet"
@@ -71,7 +73,13 @@ def assets(recipe: Recipe, stage: str) -> list[JobAsset]:
                 needed=_steps_started_from(recipe, stage),
             ),
             description=f"The transformer after stage {stage}.",
-            checks=(FINITE, COARSE_LOSS, *_resolution_growth_checks(recipe, stage, before), RESUMABLE),
+            checks=(
+                FINITE,
+                COARSE_LOSS,
+                *_resolution_growth_checks(recipe, stage, before),
+                RESUMABLE,
+                *list_language_checks(recipe),
+            ),
             thresholds={"stage": HOW_IT_RUNS | IN_PACKS, "needed": True},
             at_launch=("stage", HOW_IT_RUNS - {"cpu_precision"}),
             resources=Resources(gpus=GPUS[recipe.device]),
@@ -95,6 +103,22 @@ def _resolution_growth_checks(recipe: Recipe, stage: str, before: Sequence[str])
     """
     pixels = [recipe.levels[recipe.stages[name].level].pixels for name in (*before, stage)]
     return (COARSE_LOSS_KEPT,) if pixels[0] < pixels[-1] else ()
+
+
+def list_language_checks(recipe: Recipe) -> tuple[Check, ...]:
+    """Return the check that a training keeps the model's language, if it may start from a language model."""
+    model = recipe.model.pretrained
+    return (LANGUAGE_KEPT,) if model and not find_shipped(model) else ()
+
+
+def _check_language_kept(output: Published) -> Verdict:
+    if PROSE not in output.manifest.metadata:
+        return Verdict(True, "the loss on prose was not measured")
+    loss = ProseLoss.model_validate(output.manifest.metadata[PROSE])
+    name = output.manifest.asset.removeprefix("training/")
+    section = f"stages.{name}" if isinstance(output.settings, TrainSettings) else "reinforcement"
+    why = loss.describe_rise(section) if loss.has_risen else loss.describe()
+    return Verdict(not loss.has_risen, why, {name: f"{value:.4f}" for name, value in loss})
 
 
 def _steps_started_from(recipe: Recipe, stage: str) -> tuple[int, ...]:
@@ -201,6 +225,12 @@ COARSE_LOSS_KEPT = Check(
     "coarse_loss_kept",
     "At the higher resolution, the coarse scales' loss does not exceed the previous stage's.",
     _coarse_loss_kept,
+)
+LANGUAGE_KEPT = Check(
+    "language_kept",
+    f"The loss on some fixed prose is at most {MAX_RISE} nats per token above the language model's.",
+    _check_language_kept,
+    blocks=False,
 )
 RESUMABLE = Check(
     "resumable", "The next stage can start from the published weights.", _check_weights_complete

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import difflib
 import re
-from collections.abc import Container, Iterator, Mapping
+from collections.abc import Callable, Container, Iterator, Mapping
 from fnmatch import fnmatch
 from functools import lru_cache
 from itertools import takewhile
@@ -32,7 +32,12 @@ _PLACEHOLDER = re.compile(r"\{\{[ -z|~]{0,80}\}\}|\{%[ -z|~]{0,80}%\}")
 
 
 def load_yaml_model(
-    model: type[M], path: str, overrides: list[str] | None = None, *, context: dict[str, Any] | None = None
+    model: type[M],
+    path: str,
+    overrides: list[str] | None = None,
+    *,
+    context: dict[str, Any] | None = None,
+    parse: Callable[[str, str], dict[str, Any]] | None = None,
 ) -> M:
     """Read a YAML file into a pydantic model, and apply command-line overrides.
 
@@ -45,17 +50,20 @@ def load_yaml_model(
         overrides: settings of the form `dotted.key=value`, with values in YAML. They override the file.
         context: the context for the model's validators. Three entries are added: `path`, `written` (the
             file's own values) and `overridden` (the dotted keys of `overrides`, in order).
+        parse: a function that returns the values of the file's text and path, if they are not plain YAML.
 
     Raises:
         UserError: the file is unreadable or not valid YAML, a key is unknown, or a value is invalid. The
             error's location is `path:line`, and it suggests a correction for an unknown key.
     """
-    node, written = _parse(_read(path), path)
+    text = _read(path)
+    node, written = _parse(text, path)
+    written = parse(text, path) if parse else written
     data = copy_values(written)
     typed = dict(_split(override) for override in overrides or [])
     context = {"path": path, "written": copy_values(written), "overridden": typed.keys(), **(context or {})}
-    for key, text in typed.items():
-        _set(data, key, _parse_override_value(text))
+    for key, value in typed.items():
+        _set(data, key, _parse_override_value(value))
     return _validate(model, path, node, data, typed, context)
 
 

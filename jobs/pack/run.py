@@ -26,6 +26,7 @@ from nextscale.jobs.common.fingerprints.places import as_compared
 from nextscale.jobs.common.formats.schemas import PACKS_SCHEMA, SCHEDULES_KEY, read_provenance, with_metadata
 from nextscale.jobs.common.models.load import load_text, require_markers, tokenizer_config, transformer_config
 from nextscale.jobs.curate.scores.settings import score_name
+from nextscale.jobs.pack.best_documents import resolve_best
 from nextscale.jobs.pack.exchange import WORK
 from nextscale.jobs.pack.figures import compare_packers, comparison, pack_figures, sample_packs
 from nextscale.jobs.pack.forgotten import with_composed, with_derived
@@ -103,7 +104,7 @@ def make_request(
         files=files,
         documents=documents,
         packing=settings.packing,
-        mixture=Mixture(weights, settings.portions),
+        mixture=Mixture(weights, resolve_best(settings.portions, files)),
         cost=Cost(cost.per_position, cost.per_pair),
         seed=seed,
         forgotten=with_composed(with_derived(settings.forgotten, derived), inputs.get(_COMPOSED, ())),

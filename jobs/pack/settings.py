@@ -36,6 +36,8 @@ class Portion(Section):
     """The topics from `curation.t2i.topics` to select. A document must have one of them."""
     min_aesthetic: float | None = None
     """The minimum aesthetic score, on the scale of `curation.t2i.embedding.aesthetic`."""
+    best: float | None = Field(default=None, gt=0, le=1, exclude_if=is_none)
+    """The fraction of the family's documents to select, by the highest aesthetic scores (paper 3.2.4)."""
     scores: dict[str, Bounds] = Field(default={}, exclude_if=_is_empty)
     """Bounds on the `scores` of the family's curation, by name. Documents without the score are left out."""
     licences: list[Licence] = Field(default=[], exclude_if=_is_empty)
@@ -48,7 +50,7 @@ class Portion(Section):
     def has_conditions(self) -> bool:
         """Whether the portion filters its family's documents, instead of taking all of them."""
         return (
-            bool(self.sources or self.topics or self.scores or self.licences)
+            bool(self.sources or self.topics or self.scores or self.licences or self.best)
             or self.min_aesthetic is not None
         )
 

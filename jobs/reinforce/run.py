@@ -49,6 +49,7 @@ from nextscale.jobs.train.engine import start_engine
 from nextscale.jobs.train.harness import run_loop
 from nextscale.jobs.train.loop import Task, learning_rate, shared_checkpoints, sharing_task, train_to_end
 from nextscale.jobs.train.out_of_memory import for_batches
+from nextscale.jobs.train.prose_loss import ProseWatch, starts_from_language_model
 from nextscale.jobs.train.publish import REWARD, Row, commit_training, finish_training, is_trained, to_rows
 from nextscale.jobs.train.run import how_to_compute
 from nextscale.jobs.train.tensor_shards import NamedTensor
@@ -56,7 +57,8 @@ from nextscale.jobs.train.world import Ending, SharedError, World
 from nextscale.model.grpo import Objective, PolicyLoss, combined_advantages, policy_loss
 from nextscale.model.hub import PIN
 from nextscale.model.transformer.adapter import adapted
-from nextscale.model.transformer.layout import scale_weights
+from nextscale.model.transformer.layout import PackedBatch, scale_weights
+from nextscale.model.transformer.loss import LossReport
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.scoring import code_log_probabilities
 
@@ -194,6 +196,10 @@ class _Trainer:
         self._engine = start_engine(
             model, world, zero_stage, decay, self._batches, dtype, loss=self._loss, weights=exact
         )
+        self._prose: ProseWatch | None = None
+        if starts_from_language_model(task.settings.model):
+            text = task.settings.model.text_tokenizer
+            self._prose = ProseWatch(self._measure_texts, model.config, text, task.inputs, self._multiple)
         self.checkpoints = shared_checkpoints(task, world, self._rate, self._keeps)
         self.rollouts = Rollouts(world, task, self._generator)
         self._silent: Counter[str] = Counter()
@@ -201,6 +207,11 @@ class _Trainer:
         self._failed: Counter[str] = Counter()
         """For each reward, the number of those rounds in which it failed, rather than declined."""
         self._seconds: Row = {}
+
+    @torch.no_grad()
+    def _measure_texts(self, batches: Sequence[PackedBatch]) -> list[LossReport]:
+        """Return the losses of texts without the adapter, which generation does not use for text either."""
+        return [self._generator.transformer(batch.to(self._world.device)) for batch in batches]
 
     def _rate(self, step: int) -> float:
         section = self._section
@@ -356,12 +367,12 @@ class _Trainer:
         counts = Counts(
             total=drawn, kept=learnt, rejected={"no_advantage": drawn - learnt - unjudged}, errored=unjudged
         )
-        output = Output(self._task.output)
+        output, prose = Output(self._task.output), self._prose.summarise() if self._prose else {}
         with storage.temporary_folder(output.uri) as folder:
             self._engine.save_model(folder)
             if self._world.rank == 0:
                 output.picture("before-and-after", self._before_and_after())
-                finish_training(output, folder, rows, counts, self._sizes)
+                finish_training(output, folder, rows, counts, self._sizes | prose)
         self._world.barrier()
 
     def _before_and_after(self) -> bytes:

@@ -59,6 +59,8 @@ from nextscale.jobs.train.modality_losses import by_modality
 from nextscale.jobs.train.optimizer_settings import OPTIMIZERS
 from nextscale.jobs.train.out_of_memory import for_stage
 from nextscale.jobs.train.pack_shuffle import POSITIONS, find_first_position
+from nextscale.jobs.train.prose_loss import ProseWatch, starts_from_language_model
+from nextscale.jobs.train.prose_settings import PROSE_METRIC
 from nextscale.jobs.train.publish import (
     METRICS,
     Row,
@@ -276,6 +278,10 @@ class _Trainer:
         self.ceiling = LossCeiling(config.text_vocabulary + config.codebook_size)
         self._rows: list[Row] = []
         self._watch = HeldOutWatch(task.output, world.log)
+        self._prose: ProseWatch | None = None
+        if starts_from_language_model(task.settings.model):
+            text = task.settings.model.text_tokenizer
+            self._prose = ProseWatch(self._engine.measure, config, text, task.inputs, multiple)
         self._samples: TrainingSamples | None = None
         if task.sampler and world.rank == 0:
             at_checkpoints = task.settings.previews is None or task.settings.previews.at_checkpoints
@@ -374,6 +380,11 @@ class _Trainer:
                 self._record_held_out(step + 1, losses)
             row["loss/held_out"] = found["loss"]
             row |= {f"held_out/{kind}": loss for kind, loss in by_modality(found).items()}
+        if is_checkpoint and self._prose:
+            row[PROSE_METRIC] = self._prose.measure()
+            warning = self._prose.find_warning(row[PROSE_METRIC], f"stages.{self._task.settings.stage_name}")
+            if warning and self._world.rank == 0:
+                self._world.log(warning)
         return row
 
     def _measure_held_out(self) -> tuple[Row, list[tuple[str, DocumentLoss]]]:
@@ -440,6 +451,7 @@ class _Trainer:
         packs = self._order.packs
         seen = min(packs, (self._stage.steps - self._stage.resumed_steps) * self._stage.packs_per_step)
         rejected = {"not_reached": packs - seen} if seen < packs else {}
+        prose = self._prose.summarise() if self._prose else {}
         factors = {}
         if self._stage.lora:
             factors = {name: one.detach().cpu() for name, one in self._engine.tensors() if is_lora(name)}
@@ -455,7 +467,7 @@ class _Trainer:
                 if self._stage.readings:
                     first, end = self._order.first_position, self._order.find_position(self._stage.steps)
                     marks[POSITIONS] = {"packs": packs, "first": first, "end": end}
-                finish_training(output, folder, rows, counts, {**self._sizes, **marks}, others)
+                finish_training(output, folder, rows, counts, self._sizes | marks | prose, others)
         self._world.barrier()
 
 

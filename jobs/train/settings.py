@@ -327,6 +327,11 @@ class Stage(Section):
         )
 
     @property
+    def trains_language_model(self) -> bool:
+        """Whether the stage changes the weights that process text, directly or through a LoRA."""
+        return bool(self.learning_rate and (self.trainable == "all" or self.lora))
+
+    @property
     def has_explicit_length(self) -> bool:
         """Whether `steps`, `tokens` or `epochs` is set, so that `readings` does not decide the length."""
         return bool(self.steps or self.tokens or self.epochs)

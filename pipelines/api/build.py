@@ -12,7 +12,7 @@ from typing import Literal
 from nextscale.assets.execution.cpu_check import check_cpu_precision
 from nextscale.assets.execution.cpu_fallback import fall_back_to_cpus
 from nextscale.assets.execution.gpu_setup import check_gpu_setup_of, check_gpu_use_of
-from nextscale.assets.execution.memory_check import check_gpus_of
+from nextscale.assets.execution.memory_check import check_gpus_of, check_main_memory_of
 from nextscale.assets.execution.model_check import check_models_of
 from nextscale.assets.execution.plugin_check import check_plugins_of
 from nextscale.assets.execution.sources import report_drops
@@ -224,6 +224,7 @@ def _check_needs(project: Project, assets: Sequence[JobAsset]) -> None:
         print(line, file=sys.stderr, flush=True)
     for line in check_gpu_use_of(project, assets):
         print(f"warning: {line}", file=sys.stderr, flush=True)
+    check_main_memory_of(project, assets)
     for line in check_models_of(project, assets, runs=True):
         print(f"warning: {line}", file=sys.stderr, flush=True)
     for line in check_gpus_of(project, assets) + (check_cpu_precision(project.recipe) if assets else []):

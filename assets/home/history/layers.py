@@ -25,6 +25,8 @@ FILE = "recipes/layers.json"
 FORMAT = 1
 CHOICE_FORMAT = 2
 """The format of a file that has a `Choice`."""
+INCLUDE_FORMAT = 3
+"""The format of a file in which a recipe includes another."""
 _MAX_BYTES = 64_000_000
 
 
@@ -37,6 +39,8 @@ class RecipeFile(BaseModel, frozen=True, extra="forbid"):
     """The recipe format to use if the text states none."""
     kept: list[Setting] = []
     """The values in which the home's recipe has differed from this text since before an upgrade."""
+    included: dict[str, str] = Field(default={}, exclude_if=not_)
+    """The text of each shipped recipe that this recipe includes, by name."""
 
 
 class Recommendations(BaseModel, frozen=True, extra="forbid"):
@@ -123,7 +127,7 @@ def read_layers(home: str) -> HomeLayers | None:
         if len(data) > _MAX_BYTES:
             raise ValueError(f"more than {_MAX_BYTES:,} bytes")
         stored = HomeLayers.model_validate(
-            json.loads(require_json_format(data, CHOICE_FORMAT, "the file", uri))
+            json.loads(require_json_format(data, INCLUDE_FORMAT, "the file", uri))
         )
         if stored.current is None:
             raise ValueError("no layers")

@@ -23,7 +23,7 @@ from nextscale.jobs.common.models.errors import blame_setting
 from nextscale.jobs.common.models.node_cache import REBUILD as REBUILD
 from nextscale.jobs.common.models.node_cache import cached_copy, damaged, temporary_copy
 from nextscale.jobs.common.models.resolve import find_export, text_tokenizer_of
-from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.common.models.settings import LANGUAGE_MODELS, Model
 from nextscale.model.devices import find_device
 from nextscale.model.folder_format import FORMAT
 from nextscale.model.hub import UnavailableError, local_folder
@@ -35,7 +35,10 @@ from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.model import NextScaleTransformer
 
 _CONFIG = "config.json"
-NAME_A_BACKBONE = "Use another language model, `builtin`, or a folder that `nextscale export` wrote"
+NAME_A_BACKBONE = (
+    f"Use another language model ({', '.join(LANGUAGE_MODELS)}), "
+    "`builtin`, or a folder that `nextscale export` wrote"
+)
 
 
 @contextmanager
@@ -294,6 +297,19 @@ def sized_config(
                     )
             config = backbone_config(model.pretrained, **sizes, begin_id=begin_id_of(text))
     return apply_options(config, model, is_trained=False)
+
+
+def load_language_model(name: str, text: TextTokenizer) -> NextScaleTransformer:
+    """Load a published language model or a nextscale model, to generate text only.
+
+    Raises:
+        UserError: the model is unknown or unsupported.
+    """
+    with blame_setting("model.pretrained", NAME_A_BACKBONE):
+        if own := find_export(name):
+            return load_transformer(own.with_weights().transformer)
+        config = sized_config(Model(pretrained=name), text, codebook_size=1, codebook_width=1)
+        return load_backbone(name, config, torch.ones(1, 1))
 
 
 def new_transformer(

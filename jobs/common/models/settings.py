@@ -12,6 +12,14 @@ from nextscale.model.transformer.config import ContextMode as ContextMode
 
 AUTO_DECODER, SHIPPED_DECODER = "auto", "small-decoder"
 
+LANGUAGE_MODELS = (
+    "HuggingFaceTB/SmolLM2-135M-Instruct",
+    "Qwen/Qwen2.5-0.5B-Instruct",
+    "Qwen/Qwen2.5-1.5B-Instruct",
+    "Qwen/Qwen2.5-VL-7B-Instruct",
+)
+"""The language models of the shipped recipes, from the smallest. Error messages suggest them."""
+
 SmallDecoderName = Annotated[str | None, Weights("pipeline", (AUTO_DECODER, SHIPPED_DECODER))]
 """The type of the recipe key `tokenizer.small_decoder`, and of its copies in the settings of jobs."""
 

@@ -42,6 +42,7 @@ from nextscale.jobs.common.recipe.added_stages import adapt_packing_defaults, ch
 from nextscale.jobs.common.recipe.fit_section import FitSection
 from nextscale.jobs.common.recipe.formats import DEFAULT_FORMAT, upgrade
 from nextscale.jobs.common.recipe.formats import FORMAT as FORMAT
+from nextscale.jobs.common.recipe.includes import Includes, parse_recipe
 from nextscale.jobs.common.recipe.inherited import inherit
 from nextscale.jobs.common.recipe.nightly_section import Nightly
 from nextscale.jobs.common.recipe.variants_section import Seeds, Variants
@@ -60,7 +61,7 @@ from nextscale.jobs.curate.video.settings import VideoCuration
 from nextscale.jobs.evaluate.families.settings import FamilyEvaluation
 from nextscale.jobs.evaluate.settings import Evaluation, Metrics
 from nextscale.jobs.evaluate.tasks.settings import TaskEvaluation
-from nextscale.jobs.generate.replay.settings import Replay
+from nextscale.jobs.generate.replay.settings import Replay, ReplayTexts
 from nextscale.jobs.ingest.sources.settings import Mix, Sources
 from nextscale.jobs.plan.estimate.settings import Records
 from nextscale.jobs.reinforce.settings import NAME as RL
@@ -125,6 +126,10 @@ class Recipe(Section):
     """The recipe format, which decides the defaults. 1: those of release 0.1.0; 2: those of 0.1.1 to 0.4.0;
     3: today's, for new recipes. See docs/reference/upgrading.md.
     """
+    include: Includes = Field(default={}, exclude_if=_is_empty)
+    """The dotted keys whose values come from a shipped recipe, by that recipe's name: `{unified-scratch:
+    [curation, vlm]}`. This file's own values override them, key by key.
+    """
     name: str
     """The project's name, shown in the UI and the model card."""
     seed: int = 0
@@ -170,8 +175,8 @@ class Recipe(Section):
     model: Model
     """The transformer's architecture and initial weights."""
     replay: Replay | None = Field(default=None, exclude_if=is_none)
-    """Rehearsal against catastrophic forgetting in fine-tuning. Every stage also trains on samples generated
-    by `model.pretrained`, if that is a nextscale model; null: no replay.
+    """Rehearsal against catastrophic forgetting. The stages also train on samples from `model.pretrained`:
+    images if that is a nextscale model, and texts if `replay.texts` is set; null: no replay.
     """
     stages: dict[str, Stage]
     """The transformer's training stages by name, in order. Each starts from the previous one."""
@@ -318,14 +323,19 @@ class Recipe(Section):
             for name, one in section.portions.items()
         ]
         for where, one in selected:
-            if one.family not in WITH_TOPICS and (one.topics or one.min_aesthetic is not None):
+            if one.family not in WITH_TOPICS and (one.topics or one.min_aesthetic is not None or one.best):
                 raise ValueError(f"{where}: only images with captions have topics and scores")
             if unknown := sorted(set(one.topics) - topics):
                 raise ValueError(
                     f"{where}.topics names {unknown[0]!r}; topics are {', '.join(sorted(topics))}"
                 )
-            if one.min_aesthetic is not None and self.curation.t2i.embedded is None:
-                raise ValueError(f"{where}.min_aesthetic needs scores; add `curation.t2i.embedding: {{}}`")
+            if (one.min_aesthetic is not None or one.best) and self.curation.t2i.embedded is None:
+                key = "best" if one.best else "min_aesthetic"
+                raise ValueError(f"{where}.{key} needs scores; add `curation.t2i.embedding: {{}}`")
+            if one.best and self.tokens.only_used:
+                raise ValueError(
+                    f"{where}.best needs all tokens: use min_aesthetic, or tokens.only_used: false"
+                )
             parts = self._parts(str(one.family))
             if parts and (unknown := sorted({name.split("/")[0] for name in one.sources} - parts)):
                 raise ValueError(
@@ -481,10 +491,17 @@ class Recipe(Section):
 
     @property
     def packed_stages(self) -> dict[str, Stage]:
-        """The training stages by name, each with the `replay` portion added to its mixture for packing."""
-        return {
-            name: self.replay.mixed_into(one) if self.replay else one for name, one in self.stages.items()
-        }
+        """The training stages by name, with the portions of `replay` added to their mixtures for packing."""
+        stages = dict(self.stages)
+        for replay in filter(None, (self.replay, self.replay_texts)):
+            stages = {name: replay.mixed_into(one) for name, one in stages.items()}
+        return stages
+
+    @property
+    def replay_texts(self) -> ReplayTexts | None:
+        """The section `replay.texts`, or None if the recipe has its own text or no language to keep."""
+        is_needed = self.model.pretrained and any(one.trains_language_model for one in self.stages.values())
+        return self.replay.texts if self.replay and is_needed and self.sources.text is None else None
 
     def benchmarked(self, name: str) -> list[str]:
         """Return the names of the training stages after which a benchmark runs, in training order.
@@ -626,4 +643,5 @@ def read_recipe(
     fit = _parse(_read(path), path)[1].get("fit")
     if isinstance(fit, dict) and isinstance(choice := fit.get("choose"), dict):
         path = os.path.join(os.path.dirname(path), f"{os.path.basename(str(choice.get('scratch')))}.yaml")
-    return load_yaml_model(Recipe, path, overrides, context={"assumed_format": assumed_format, "home": home})
+    context = {"assumed_format": assumed_format, "home": home}
+    return load_yaml_model(Recipe, path, overrides, context=context, parse=parse_recipe)

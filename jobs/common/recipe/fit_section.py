@@ -43,6 +43,8 @@ class FitConditions(Section):
     """The trainings must run on this device."""
     cluster: bool | None = None
     """Whether a cluster (`launcher: ray_jobs` or `RAY_ADDRESS`) must run the jobs, or must not."""
+    min_gpus: int | None = Field(default=None, ge=1)
+    """The machines must have at least this many GPUs together."""
     remote_gpus: bool = False
     """If true, the rule applies only to a cluster whose GPUs a job must ask for with `device: cuda`.
 
@@ -101,6 +103,15 @@ class RecipeChoice(Section):
     """The dotted keys that the base model decides. If you change one, the home trains from scratch."""
 
 
+class RecipeNeeds(Section):
+    """The data and hardware that a recipe needs to be of use, and the alternative for a project with less."""
+
+    min_records: int = Field(ge=1)
+    """The number of records with images or videos below which a new fit warns, as it does without a GPU."""
+    instead: str
+    """The sentence that ends the warning, and says what to use instead."""
+
+
 class FitSection(Section):
     """The rules that adapt a recipe to the machine, the data and the base model: docs/reference/fit.md."""
 
@@ -123,6 +134,13 @@ class FitSection(Section):
 
     Without `sources.t2i`, the steps that need its captions are switched off.
     """
+    stage_families: dict[str, Annotated[list[Family], Field(min_length=1)]] = Field(default={})
+    """The families of `mixture` to which a stage is limited, by stage: `{alignment: [t2i, understanding]}`.
+
+    If none of them has data, the stage trains on the other families with images, or else on all.
+    """
+    needs: RecipeNeeds | None = None
+    """The warning that the recipe needs more data or a GPU, and what to use instead; null: no warning."""
     source_defaults: dict[Family, Annotated[dict[str, JsonValue], BeforeValidator(convert_unquoted)]] = Field(
         default={}
     )

@@ -19,7 +19,7 @@ from nextscale.jobs.evaluate.families.settings import FamilyEvaluationSettings
 from nextscale.jobs.evaluate.overview.settings import OverviewSettings
 from nextscale.jobs.evaluate.settings import EvaluateSettings, InContextSettings, MetricsSettings, Sampling
 from nextscale.jobs.evaluate.tasks.settings import SOLVED_AT_ONCE, TaskEvaluationSettings
-from nextscale.jobs.generate.replay.settings import ReplaySettings
+from nextscale.jobs.generate.replay.settings import TEXTS_PER_UNIT, ReplaySettings, ReplayTextSettings
 from nextscale.jobs.plan.estimate import activations
 from nextscale.jobs.plan.estimate.activations import Learner, tokenizer_inference_bytes
 from nextscale.jobs.plan.estimate.loads import Load, Need, Setup, largest_schedule
@@ -80,10 +80,8 @@ def inference_loads(setup: Setup, key: str, settings: BaseModel) -> Iterator[Loa
             assert not isinstance(benchmark, LmmsEval)
             images = settings.samples or load_suite(benchmark.kind).samples
             yield _generation(setup, settings.level, images, settings.sampling, settings.refinement, None)
-        case ReplaySettings():
-            level = recipe.levels[next(iter(recipe.stages.values())).level]
-            images = _REPLAYED_TOKENS // largest_schedule(level).tokens
-            yield _generation(setup, level, images, recipe.evaluation.sampling, None, None)
+        case ReplaySettings() | ReplayTextSettings():
+            yield _replay(setup, settings)
         case TokenizerEvaluationSettings():
             yield _reconstruction(setup, largest_schedule(*settings.levels.values()), None)
         case DiffusionEvaluationSettings() | CodebookSettings():
@@ -158,6 +156,26 @@ def _generation(
     need = setup.of_batches(
         lambda n: held + image_generation_bytes(setup, schedule, sampling, n), images, workers
     )
+    return Load(lambda _: need)
+
+
+def _replay(setup: Setup, settings: ReplaySettings | ReplayTextSettings) -> Load:
+    if isinstance(settings, ReplayTextSettings):
+        return _text_generation(setup, settings.tokens)
+    recipe = setup.recipe
+    level = recipe.levels[next(iter(recipe.stages.values())).level]
+    images = _REPLAYED_TOKENS // largest_schedule(level).tokens
+    return _generation(setup, level, images, recipe.evaluation.sampling, None, None)
+
+
+def _text_generation(setup: Setup, tokens: int) -> Load:
+    """Return the memory model of writing texts of `tokens` tokens: weights, KV cache and logits."""
+    config, size = setup.transformer, setup.dtype.itemsize
+    held = size * count_transformer_parameters(Learner(config)).whole
+    cache = 2 * config.layers * config.kv_heads * config.head_width * (activations.PROMPT_TOKENS + tokens)
+    # Sampling holds a few fp32 copies of the logits.
+    per_text = size * cache + 16 * config.text_vocabulary
+    need = setup.of_batches(lambda texts: held + texts * per_text, TEXTS_PER_UNIT, None)
     return Load(lambda _: need)
 
 

@@ -20,6 +20,15 @@ from nextscale.model.transformer.config import TransformerConfig
 
 _SMALL_QWEN = {"kv_heads": 2, "text_vocabulary": 151_936, "tie_embeddings": True}
 _BACKBONES: dict[str, dict[str, Any]] = {
+    r"HuggingFaceTB/SmolLM2-135M(-Instruct)?": {
+        "hidden": 576,
+        "layers": 30,
+        "heads": 9,
+        "kv_heads": 3,
+        "intermediate": 1536,
+        "text_vocabulary": 49_152,
+        "tie_embeddings": True,
+    },
     r"Qwen/Qwen2\.5(-VL)?-7B(-Instruct)?": {"text_vocabulary": 152_064},
     r"Qwen/Qwen2\.5-1\.5B(-Instruct)?": {"hidden": 1536, "heads": 12, "intermediate": 8960, **_SMALL_QWEN},
     r"Qwen/Qwen2\.5-0\.5B(-Instruct)?": {

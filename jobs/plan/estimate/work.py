@@ -26,6 +26,7 @@ from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.common.vlm.settings import Asked, OpenAiEndpoint
 from nextscale.jobs.curate.behaviour import load_behaviour
 from nextscale.jobs.evaluate.settings import CAPTIONS, ENCODER, FID, LEAST_IMAGES, TEXT_ENCODER
+from nextscale.jobs.generate.replay.settings import TEXTS_PER_UNIT
 from nextscale.jobs.ingest.sources.discover import raw_asset
 from nextscale.jobs.pack.mixture import choose_tokens, describe_usage, wanted_tokens
 from nextscale.jobs.pack.settings import USAGE, Rebalancing
@@ -172,6 +173,7 @@ def work_of(
         "tokenize.diffusion.train": flow.diffusion,
         "tokenize.diffusion.assess": flow.assess_diffusion,
         "generate.replay.run": flow.replay,
+        "generate.replay.texts": flow.replay_texts,
         "tokenize.extract.find_used": Work,
         "tokenize.extract.run": flow.extract,
         "pack.run": flow.pack,
@@ -333,6 +335,14 @@ class _Flow:
         count, own = step.settings.images, self._kept[raw_asset("t2i")]
         self._kept[step.key] = own.times(count / max(1, own.count))
         return self._generation_work(step, count, next(iter(self._recipe.stages.values())).level)
+
+    def replay_texts(self, step: Step) -> Work:
+        count, tokens = step.settings.prose + step.settings.dialogues, step.settings.tokens
+        self._kept[step.key] = Records(count=count, kilobytes=tokens / 250, megapixels=0, text_tokens=tokens)
+        # Text has no guidance, so a token takes half the time of an image's code.
+        passes = ((count * DRAWING / 2, transformer_step(self._config, [TextPart([0] * tokens)], 1, False)),)
+        size, units = 4.0 * count * tokens, math.ceil(count / TEXTS_PER_UNIT)
+        return Work(step, records=count, tokens=count * tokens, bytes=size, passes=passes, workers=units)
 
     def extract(self, step: Step) -> Work:
         family, found = step.inputs[0].partition("/")[0], self._kept[step.inputs[0]]

@@ -69,7 +69,11 @@ def _recipe_checks(recipe: Recipe, keys: Collection[str], was_trained: bool) -> 
         from nextscale.jobs.plan.preflight.start_models import check_starts
 
         yield partial(check_starts, recipe)
-        if recipe.replay and recipe.replay.share and not recipe.replay.prompts:
+        if recipe.model.pretrained:
+            from nextscale.jobs.plan.preflight.language_model import warn_of_high_rates
+
+            yield partial(warn_of_high_rates, recipe)
+        if recipe.replay and recipe.replay.share and not (recipe.replay.prompts or recipe.replay.texts):
             fix = "Set it to prompts that the model must keep following, or replay.share to 0"
             what = "no prompts are set, so the model may forget what it has learnt"
             yield partial(warn, Notice(f"replay.prompts: {what}. {fix}"))

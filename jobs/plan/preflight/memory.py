@@ -55,6 +55,24 @@ def check_memory(recipe: Recipe, jobs: Mapping[str, BaseModel], hardware: Hardwa
     return warnings
 
 
+def _add_language_models(
+    problem: UserError, recipe: Recipe, key: str, settings: BaseModel, hardware: Hardware
+) -> UserError:
+    """Extend the error of a job that does not fit by the smaller language models with which it would."""
+    from nextscale.jobs.plan.estimate.memory_fit import Fitter
+    from nextscale.jobs.plan.preflight.language_model import suggest_language_models
+    from nextscale.jobs.train.prose_loss import starts_from_language_model
+
+    def fits(other: Recipe) -> bool:
+        return not any(one.problem for one in Fitter(other, hardware).fit(key, settings)[1])
+
+    try:
+        suggestion = starts_from_language_model(recipe.model) and suggest_language_models(recipe, fits)
+    except UserError:  # Without a network, it is unknown what kind of model a hub name is.
+        return problem
+    return UserError(problem.what, problem.where, f"{problem.fix}. {suggestion}") if suggestion else problem
+
+
 def fit_job(recipe: Recipe, key: str, settings: S, hardware: Hardware) -> tuple[S, list[str], list[str]]:
     """Choose a job's unset memory settings for the hardware, and return (settings, log lines, warnings).
 
@@ -73,6 +91,6 @@ def fit_job(recipe: Recipe, key: str, settings: S, hardware: Hardware) -> tuple[
         return settings, [], [f"{key}: its memory is not checked, and no setting is chosen: {first}"]
     for fit in fits:
         if fit.problem and not hardware.is_assumed:
-            raise_unless_check_is_off(fit.problem)
+            raise_unless_check_is_off(_add_language_models(fit.problem, recipe, key, settings, hardware))
     lines = [f"to fit the {hardware.card}: {', '.join(fit.chosen)}" for fit in fits if fit.chosen]
     return settings, list(dict.fromkeys(lines)), [fit.warning for fit in fits if fit.warning]

@@ -20,6 +20,7 @@ from nextscale.jobs.common.fingerprints.pins import (
     replace_unserved_pins,
 )
 from nextscale.jobs.common.fingerprints.shipped_models import find_shipped
+from nextscale.jobs.common.models.settings import LANGUAGE_MODELS
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.evaluate.settings import MetricsSettings
 from nextscale.jobs.plan.preflight.architecture_checks import fit_checks
@@ -160,7 +161,10 @@ def _why_unchecked(model: ModelReference, is_here: bool, runs: bool) -> str | No
         model.require_files(weights=runs and is_here)
     except UnavailableError as error:
         if is_here and (runs or not isinstance(error, UnreachableError)):
-            raise UserError(error.what, model.setting, error.fix) from error
+            fix = error.fix
+            if model.setting == "model.pretrained" and not isinstance(error, UnreachableError):
+                fix += f". These language models work: {', '.join(LANGUAGE_MODELS)}"
+            raise UserError(error.what, model.setting, fix) from error
         return error.what
     return None
 

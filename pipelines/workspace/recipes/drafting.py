@@ -15,9 +15,9 @@ from dataclasses import replace
 from pathlib import Path
 
 from nextscale.assets.home.history.fit import Fit
-from nextscale.assets.home.history.layers import HomeLayers, Layers, RecipeFile, read_layers
+from nextscale.assets.home.history.layers import INCLUDE_FORMAT, HomeLayers, Layers, RecipeFile, read_layers
 from nextscale.assets.home.history.recipes import read_archived, recipe_id
-from nextscale.infra.compat.moved_recipes import RECIPE_FOLDERS, follow_recipe_move
+from nextscale.infra.compat.moved_recipes import follow_recipe_move
 from nextscale.infra.config import yaml_model
 from nextscale.infra.config.settings import resolve_home
 from nextscale.infra.errors import UserError
@@ -25,6 +25,9 @@ from nextscale.infra.files import storage
 from nextscale.infra.notices import Notice, warn
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.formats import DEFAULT_FORMAT
+from nextscale.jobs.common.recipe.includes import SHIPPED as SHIPPED
+from nextscale.jobs.common.recipe.includes import list_shipped_files as list_shipped_files
+from nextscale.jobs.common.recipe.includes import read_included
 from nextscale.jobs.common.recipe.merge import Setting, is_within, overlaps
 from nextscale.pipelines.compat.earlier_defaults import keep_earlier_defaults
 from nextscale.pipelines.compat.earlier_layers import infer_layers
@@ -36,8 +39,6 @@ from nextscale.pipelines.workspace.recipes.recipe_choice import follow_settings,
 from nextscale.pipelines.workspace.recipes.recipe_draft import Draft
 from nextscale.pipelines.workspace.recipes.recipe_values import require_key
 
-SHIPPED = Path(__file__).parents[2] / "recipes"
-
 _EDITED = "a change of the stored recipe"
 """The origin of a value that the stored recipe has although its layers do not give it."""
 
@@ -47,12 +48,6 @@ _UNFITTED = "this home began without a fit"
 def shipped_recipes() -> Iterator[str]:
     """Return the names of the recipes that come with the package, in alphabetical order."""
     return iter(list_shipped_files())
-
-
-def list_shipped_files() -> dict[str, Path]:
-    """Return the file of each recipe that comes with the package, by name and in alphabetical order."""
-    files = (path for folder in ("", *RECIPE_FOLDERS) for path in (SHIPPED / folder).glob("*.yaml"))
-    return {path.stem: path for path in sorted(files, key=lambda path: path.name)}
 
 
 def draft(home: str | None, recipe: str | None, overrides: list[str] | None = None) -> Workspace:
@@ -171,7 +166,9 @@ def _start_from_file(home: str, recipe: str, stored: Workspace | None, known: Ho
         names = sorted(files, key=lambda name: files[name].parent != SHIPPED)
         fix = f"Use a YAML file, or the name of a shipped recipe: {', '.join(names)}"
         raise UserError("no such recipe", recipe, fix)
-    file = known.shipped.get(shipped) or RecipeFile(path=path, text=yaml_model._read(path))
+    file = known.shipped.get(shipped) or read_recipe_file(path, known)
+    if file.included:
+        known = known.model_copy(update={"format": INCLUDE_FORMAT})
     if stored:
         file = file.model_copy(update={"assumed_format": min(stored.recipe.format, DEFAULT_FORMAT)})
     started = Draft(home, Layers(file=file), stored=stored, known=known, is_named=True)
@@ -183,7 +180,21 @@ def _start_from_file(home: str, recipe: str, stored: Workspace | None, known: Ho
 def _read_shipped(name: str) -> RecipeFile | None:
     """Return the installed file of a shipped recipe, or None if there is no recipe of that name."""
     path = list_shipped_files().get(name)
-    return RecipeFile(path=str(path), text=yaml_model._read(str(path))) if path else None
+    return read_recipe_file(str(path)) if path else None
+
+
+def read_recipe_file(path: str, known: HomeLayers | None = None) -> RecipeFile:
+    """Read a recipe's file and the shipped recipes that it includes.
+
+    Args:
+        known: a home's layers. A recipe that the home has included before is taken from there.
+
+    Raises:
+        UserError: the file cannot be read, or its `include` is invalid.
+    """
+    text, current = yaml_model._read(path), known.current if known else None
+    included = read_included(text, path, current.file.included if current else None)
+    return RecipeFile(path=path, text=text, included=included)
 
 
 def _restore(stored: Workspace, known: HomeLayers) -> Draft:

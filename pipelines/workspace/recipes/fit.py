@@ -7,7 +7,7 @@ once and stored in the home, so new images, another machine or a later release d
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from nextscale.assets.home.history.fit import Fit
@@ -15,11 +15,17 @@ from nextscale.assets.home.history.recipes import recipe_id
 from nextscale.infra.errors import UserError
 from nextscale.infra.hardware.precision import advise_fp32, cpu_has_bf16
 from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.recipe.fit_section import RecipeNeeds
 from nextscale.pipelines.compat.earlier_commands import keep_earlier_reading
 from nextscale.pipelines.workspace.home import Workspace, resume
 from nextscale.pipelines.workspace.recipes.anchoring import anchor_recipe
 from nextscale.pipelines.workspace.recipes.drafting import finish_draft, open_layers, start_draft
-from nextscale.pipelines.workspace.recipes.fit_choice import add_rules_for_videos, choose_fit, find_kept_fit
+from nextscale.pipelines.workspace.recipes.fit_choice import (
+    add_rules_for_videos,
+    choose_fit,
+    count_records,
+    find_kept_fit,
+)
 from nextscale.pipelines.workspace.recipes.fit_finetune import adapt_to_sources_and_model
 from nextscale.pipelines.workspace.recipes.fit_mixture import describe_mixture
 from nextscale.pipelines.workspace.recipes.recipe_choice import choose_recipe, describe_choice
@@ -118,7 +124,7 @@ def describe_fit(draft: Draft, recipe: Recipe) -> str:
     size += "" if is_kept else ", but you have changed the level"
     options = f"--fit {', '.join(map(str, section.pixels))}, auto or off"
     note = "\n".join([*describe_choice(draft), f"fit: {size}; {fit.reason}. To change it: {options}"])
-    note += _describe_growth(draft, fit) + _describe_base(draft, fit)
+    note += _describe_growth(draft, fit) + ("" if section.needs else _describe_base(draft, fit))
     fitted = {key for values in fit.parts.values() for key in values}
     if keys := [key for key in recipe.list_bf16_keys() if key in fitted and cpu_has_bf16()]:
         note += f"\nfit: bf16, since the CPU has instructions for it. To change it: {advise_fp32(keys)}"
@@ -130,9 +136,27 @@ def describe_fit(draft: Draft, recipe: Recipe) -> str:
             "\nfit: RAFT's weights cannot be downloaded, so DIS measures the motion in videos. "
             "To use a file: --set curation.video.flow.weights=FILE"
         )
+    if section.needs:
+        return "\n".join([note, *_describe_needs(section.needs, fit, recipe)])
     if recipe.tokenizer.is_frozen:
         return note
     return f"{note}\nfor photographs, --recipe photos gives far better images"
+
+
+def _describe_needs(needs: RecipeNeeds, fit: Fit, recipe: Recipe) -> Iterator[str]:
+    """Yield the lines that name the fit's models, and a warning if the data or the hardware is too small."""
+    if model := recipe.model.pretrained:
+        yield f"fit: starts from {model}. To change it: --set model.pretrained=NAME"
+    if captioner := getattr(recipe.vlm, "model", None):
+        yield f"fit: missing captions come from {captioner}. To change it: --set vlm.model=NAME"
+    records = count_records(recipe)
+    lacks = [f"about {records:,.0f} records"] if 0 < records < needs.min_records else []
+    lacks += [] if fit.gpus or recipe.device == "cuda" else ["no GPU"]
+    if lacks:
+        yield (
+            f"warning: {recipe.name} needs a GPU and about {needs.min_records:,} records, but you have "
+            f"{' and '.join(lacks)}. The run will work, but its images will be poor. {needs.instead}"
+        )
 
 
 def _describe_base(draft: Draft, fit: Fit) -> str:

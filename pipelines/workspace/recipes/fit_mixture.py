@@ -48,7 +48,15 @@ def mix_sources(draft: Draft) -> dict[str, Any]:
         )
         settings |= {f"sources.{family}.{key}": value for key, value in defaults.items()}
     stages = draft.written.get("stages")
-    settings |= {f"stages.{stage}.mixture": weights for stage in (stages if isinstance(stages, dict) else ())}
+    for stage in stages if isinstance(stages, dict) else ():
+        own = _limit_families(weights, section.stage_families.get(stage))
+        settings[f"stages.{stage}.mixture"] = own
+        # A family without data cannot be selected from.
+        select = get_value(draft.written, f"stages.{stage}.select")
+        if isinstance(select, dict) and (absent := select.keys() & set(FAMILIES) - own.keys()):
+            settings[f"stages.{stage}.select"] = {
+                name: one for name, one in select.items() if name not in absent
+            }
     if BASE_FAMILY not in given:
         settings |= _switch_off_captions(values)
     elif get_value(values, "reinforcement") is None and get_value(values, "evaluation.stages") == [RL]:
@@ -66,9 +74,24 @@ def describe_mixture(recipe: Recipe, had_reinforcement: bool) -> list[str]:
     if stage.readings and stage.readings.rebalance and len(stage.portions) > 1:
         shares += "; a family with little data gets less"
     lines = [f"mixture: {shares}. To change a weight: --set stages.{name}.mixture.FAMILY=NUMBER"]
+    if texts := recipe.replay_texts:
+        lines.append(
+            f"mixture: there is no sources.text, so {texts.share:.0%} of the tokens are texts that the "
+            "language model writes itself. To change it: --set replay.texts.share=NUMBER"
+        )
     if had_reinforcement and recipe.sources.t2i is None and recipe.reinforcement is None:
         lines.append("fit: no GRPO, since its prompts are the captions of sources.t2i, which is not set")
     return lines
+
+
+def _limit_families(weights: dict[Family, float], wanted: list[Family] | None) -> dict[Family, float]:
+    """Return the weights of the wanted families, or else of the families with images, or else all weights."""
+    if wanted is None:
+        return weights
+    with_images = {family: weight for family, weight in weights.items() if family not in TEXT_ONLY}
+    return (
+        {family: weight for family, weight in weights.items() if family in wanted} or with_images or weights
+    )
 
 
 def _find_weights(draft: Draft) -> dict[Family, float]:

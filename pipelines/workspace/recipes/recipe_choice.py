@@ -45,7 +45,9 @@ def open_choice(draft: Draft, read_shipped: Callable[[str], RecipeFile | None]) 
             raise UserError(f"no recipe {name!r} is shipped", draft.locate("fit.choose"), "Check the name")
         files[name] = file
     choice = draft.known.choices.get(draft.fit_key) or Choice(key=draft.fit_key, section=section)
-    opened = draft.with_known(shipped=draft.known.shipped | files, format=CHOICE_FORMAT)
+    opened = draft.with_known(
+        shipped=draft.known.shipped | files, format=max(draft.known.format, CHOICE_FORMAT)
+    )
     return replace(opened.with_layers(file=files[section.scratch], choice=choice), is_own_file=False)
 
 

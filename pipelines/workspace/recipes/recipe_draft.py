@@ -23,6 +23,7 @@ from nextscale.jobs.common.models.finetune_defaults import FILE as FINETUNE_FILE
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.defaults import find_default
 from nextscale.jobs.common.recipe.fit_section import FitSection
+from nextscale.jobs.common.recipe.includes import parse_with_includes
 from nextscale.jobs.common.recipe.merge import (
     SET,
     Layer,
@@ -95,8 +96,9 @@ class Draft:
 
     @cached_property
     def written(self) -> Values:
-        """The values in the recipe's file. They must not be modified."""
-        return yaml_model._parse(self.layers.file.text, self.layers.file.path)[1]
+        """The values in the recipe's file, and the values that it includes. They must not be modified."""
+        file = self.layers.file
+        return parse_with_includes(file.text, file.path, file.included)
 
     @cached_property
     def unfitted(self) -> Merged:

@@ -7,13 +7,18 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from nextscale.assets.home.forgotten import merge_forgotten
-from nextscale.assets.home.history.layers import Layers, RecipeFile
+from nextscale.assets.home.history.layers import Layers
 from nextscale.infra.config.settings import resolve_home
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.jobs.common.recipe.merge import Setting
 from nextscale.pipelines.workspace.home import Workspace, was_begun
-from nextscale.pipelines.workspace.recipes.drafting import finish_draft, list_shipped_files, start_draft
+from nextscale.pipelines.workspace.recipes.drafting import (
+    finish_draft,
+    list_shipped_files,
+    read_recipe_file,
+    start_draft,
+)
 from nextscale.pipelines.workspace.recipes.fit import apply_fit, describe_fit
 from nextscale.pipelines.workspace.recipes.recipe_draft import Draft
 from nextscale.pipelines.workspace.recipes.recipe_values import RecipeValue, format_short_recipe, list_values
@@ -66,7 +71,7 @@ def _describe_edition(draft: Draft) -> list[str]:
     text, installed = draft.layers.file.text, list_shipped_files().get(Path(draft.layers.file.path).stem)
     if installed is None or all(one.text != text for one in draft.known.shipped.values()):
         return []
-    today = Draft(draft.home, Layers(file=RecipeFile(path=str(installed), text=installed.read_text("utf-8"))))
+    today = Draft(draft.home, Layers(file=read_recipe_file(str(installed))))
     if today.written | {"format": None} == draft.written | {"format": None}:
         return []
     return [f"this home keeps {installed.name} as it first ran it. For today's, run a copy of {installed}"]

@@ -1,0 +1,183 @@
+"""Score the study's model after each stage, and draw its results.
+
+    python -m bench.nextflow.score ./study PROSE [--stages pretrain_large sft]
+
+PROSE is `lee_background.cor` from the test data of the package gensim: 300 news articles, one on each line.
+The scores of each stage are kept in the study's folder, so an interrupted run resumes.
+"""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Sequence
+from functools import partial
+from pathlib import Path
+from statistics import fmean
+from typing import Any
+
+import torch
+from transformers import AutoModelForCausalLM
+
+import nextscale
+from bench.harness import kept, write_result
+from bench.nextflow import shapes
+from bench.nextflow.study import SIDE, STEPS
+from bench.quality.scenes import PACKAGES, share
+from nextscale.infra.outputs.manifest import read_manifest
+from nextscale.jobs.common.charts.sheets import contact_sheet
+from nextscale.jobs.evaluate.settings import Sampling
+from nextscale.jobs.evaluate.tasks.solve import solve_examples
+from nextscale.jobs.generate.generator import Ask, Generator
+from nextscale.jobs.sample_data.scenes.checks import Parts, join_texts, list_images
+from nextscale.jobs.sample_data.scenes.tasks import Example
+from nextscale.jobs.train.prose_settings import PROSE
+from nextscale.model.text import load_text_tokenizer
+from nextscale.model.transformer.layout import TextPart, pack
+
+LANGUAGE_MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
+TESTS = 200
+STAGES = [*STEPS, "rl"]
+
+SAMPLING = Sampling(guidance=1.0, temperature=0.3, final_temperature=0.1, text_temperature=0.0)
+"""The sampling settings of all scores. They were fixed before the training."""
+
+_ARTICLES, _ARTICLE_TOKENS = 32, 128
+_QUESTIONS = {
+    "What is the capital of France?": "Paris",
+    "Which planet do we live on?": "Earth",
+    "How many days are there in a week?": "seven|7",
+    "Who wrote Romeo and Juliet?": "Shakespeare",
+    "What do bees make?": "honey",
+}
+"""Plain questions, each with the words of which a right answer has one."""
+
+_PICTURE = Path(__file__).parents[2] / "docs/pictures/nextflow-study.png"
+_SHOWN = 8
+
+
+def main() -> None:
+    """Score the stages. Once all of them are scored, record the result and draw the last one's samples."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("folder", type=Path, help="the study's folder")
+    parser.add_argument("prose", type=Path, help="a text file with an article on each line")
+    parser.add_argument("--stages", nargs="+", choices=STAGES, default=STAGES, help="default: all")
+    options = parser.parse_args()
+    torch.set_num_threads(1)
+    home, scores = options.folder / "home", options.folder / "scores"
+    articles = read_articles(options.prose)
+    figures = {"language model": kept(scores, "language-model", partial(score_language_model, articles))}
+    for stage in options.stages:
+        figures[stage] = kept(scores, stage, partial(score_stage, home, stage, articles))
+    if options.stages == STAGES:
+        generator = load_generator(home, STAGES[-1])
+        figures["tokenizer"] = {"reconstructions": score_reconstructions(generator)}
+        write_result("nextflow-study", figures, PACKAGES)
+        _PICTURE.write_bytes(draw_samples(generator))
+
+
+def read_articles(path: Path) -> list[list[int]]:
+    """Return the token ids of the openings of a file's first articles."""
+    text, lines = load_text_tokenizer(LANGUAGE_MODEL), path.read_text("utf-8").splitlines()
+    return [text.encode(line)[:_ARTICLE_TOKENS] for line in lines[:_ARTICLES]]
+
+
+def load_generator(home: Path, stage: str) -> Generator:
+    """Load the model of a stage, at the resolution at which that stage trained."""
+    trained = nextscale.load(home=home, stage=stage).trained
+    level = trained.levels[trained.level]
+    return Generator.load(trained.transformer, trained.tokenizer, level, trained.text_tokenizer)
+
+
+@torch.no_grad()
+def score_language_model(articles: Sequence[list[int]]) -> dict[str, Any]:
+    """Return the published language model's loss on the articles, computed by transformers."""
+    model = AutoModelForCausalLM.from_pretrained(LANGUAGE_MODEL, dtype=torch.float32)
+    losses = [float(model(ids_1T := torch.tensor([ids]), labels=ids_1T).loss) for ids in articles]
+    return {"prose": round(fmean(losses, [len(ids) - 1 for ids in articles]), 4)}
+
+
+@torch.no_grad()
+def measure_prose(generator: Generator, articles: Sequence[list[int]]) -> float:
+    """Return a model's loss on the articles in nats per token, with one softmax over words and codes."""
+    model, losses = generator.transformer, []
+    for ids in articles:
+        losses += model(pack([[TextPart(ids)]], model.config)).losses_P[: len(ids) - 1].tolist()
+    return round(fmean(losses), 4)
+
+
+def score_stage(home: Path, stage: str, articles: Sequence[list[int]]) -> dict[str, Any]:
+    """Return a stage's accuracy on each task, and its loss on prose. The last stage gets further tests."""
+    generator = load_generator(home, stage)
+    metadata = read_manifest(nextscale.load(home=home, stage=stage).trained.transformer).metadata
+    scores: dict[str, Any] = {name: metadata.get(name) for name in ("steps", "tokens_seen", PROSE)}
+    scores["prose"] = measure_prose(generator, articles)
+    tasks = make_tests(TESTS)
+    if stage == STAGES[-1]:
+        subjects = tasks["subjects"]
+        others = [*subjects[1:], subjects[0]]
+        tasks["subjects, wrong reference"] = list(map(Example.with_image_of, subjects, others))
+        tasks["generation, held-back synonyms"] = shapes.make_generations(TESTS, is_held_back=True)
+        scores["answers"] = {question: _answer(generator, question) for question in _QUESTIONS}
+    for name, examples in tasks.items():
+        scores[name] = score_task(examples, solve_examples(generator, examples, SAMPLING))
+        print(stage, name, scores[name], flush=True)
+    return scores
+
+
+def make_tests(count: int) -> dict[str, list[Example]]:
+    """Return the first tests of each task."""
+    return {
+        "generation": shapes.make_generations(count),
+        "description": shapes.make_descriptions(count, SIDE),
+        "edits": shapes.make_edits(count, SIDE),
+        "subjects": shapes.make_subjects(count, SIDE),
+    }
+
+
+def score_task(examples: Sequence[Example], results: Sequence[Parts]) -> dict[str, Any]:
+    """Return the accuracy of all results, of the results for untrained looks, and of each attribute."""
+    verdicts = [one.check(result) for one, result in zip(examples, results, strict=True)]
+    looks = list(map(shapes.get_look, examples))
+    unseen = [right for right, look in zip(verdicts, looks, strict=True) if look not in shapes.TRAINED_LOOKS]
+    scores = share(verdicts) | {"untrained looks": share(unseen)}
+    found = [set(shapes.find_look(one)) | shapes.list_named(join_texts(one)) for one in results]
+    for attribute in shapes.Look._fields:
+        right = (getattr(look, attribute) in own for look, own in zip(looks, found, strict=True))
+        scores[attribute] = round(fmean(right), 3)
+    return scores
+
+
+def score_reconstructions(generator: Generator) -> dict[str, Any]:
+    """Return the accuracy of true images after the tokenizer, which is about the best that a model can reach."""
+    examples = shapes.make_generations(TESTS)
+    encoded = [generator.encode_parts([shapes.draw_expected(one, SIDE)]) for one in examples]
+    return share(one.check(result) for one, result in zip(examples, generator.decode(encoded), strict=True))
+
+
+def _answer(generator: Generator, question: str) -> dict[str, Any]:
+    answer = join_texts(generator.write(Ask(question, mode="text", max_text=32), [0], SAMPLING)[0])
+    return {"text": answer, "right": any(word in answer for word in _QUESTIONS[question].split("|"))}
+
+
+def draw_samples(generator: Generator) -> bytes:
+    """Render the first tests of each task, with the model's results and the verifier's verdicts."""
+    images, captions = [], []
+    for examples in make_tests(_SHOWN).values():
+        shown = examples[: _SHOWN // 2] if examples[0].question[1:] else examples
+        for example, result in zip(shown, solve_examples(generator, shown, SAMPLING), strict=True):
+            verdict, text = "right" if example.check(result) else "WRONG", join_texts(example.question)
+            images += list_images([*example.question, *result])
+            if example.question[1:]:
+                captions += [f"input: {text}", f"result ({verdict})"]
+            else:
+                captions.append(
+                    f"prompt: {text} ({verdict})" if text else f"model: {join_texts(result)} ({verdict})"
+                )
+    title = "Generation, description, edits and subjects: the first tests of each"
+    return contact_sheet(
+        [one.resize((128, 128)) for one in images], captions, _SHOWN, title=title, label_lines=4
+    )
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,85 @@
+"""Measure a model's loss on some fixed prose, to notice if training makes it forget its language.
+
+Only a model that descends from a published language model is measured. The prose in `prose.txt` is eight
+English paragraphs that were written for this purpose, so no language model has trained on them.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Mapping, Sequence
+from pathlib import Path
+from typing import Any
+
+import torch
+
+from nextscale.infra.outputs.manifest import read_manifest
+from nextscale.jobs.common.models.load import load_text
+from nextscale.jobs.common.models.resolve import find_export
+from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.train.prose_settings import PROSE, ProseLoss
+from nextscale.model.transformer.config import TransformerConfig
+from nextscale.model.transformer.layout import PackedBatch, TextPart, pack
+from nextscale.model.transformer.loss import LossReport
+
+Measure = Callable[[Sequence[PackedBatch]], Sequence[LossReport]]
+"""A function that returns the losses of batches without training. All processes must call it together."""
+
+
+def starts_from_language_model(model: Model) -> bool:
+    """Return whether a recipe's initial model is a published language model, and not a nextscale model."""
+    return bool(model.pretrained) and not find_export(str(model.pretrained))
+
+
+class ProseWatch:
+    """The loss on the prose during one training, compared with the loss of the language model."""
+
+    def __init__(
+        self,
+        measure: Measure,
+        config: TransformerConfig,
+        text_tokenizer: str,
+        inputs: Mapping[str, Sequence[str]],
+        multiple: int | None = None,
+    ) -> None:
+        """Measure the training's initial weights, so the model must not have loaded a checkpoint yet.
+
+        Args:
+            inputs: the training's input folders by asset key. An earlier training among them provides the
+                loss of the language model.
+            multiple: the multiple of positions to pad the batch to, or None for no padding.
+        """
+        text = load_text(text_tokenizer)
+        paragraphs = Path(__file__).with_name("prose.txt").read_text("utf-8").strip().split("\n\n")
+        documents = [[TextPart(text.encode(one)[: config.max_positions - 2])] for one in paragraphs]
+        self._measure, self._batch = measure, pack(documents, config)
+        if multiple:
+            self._batch = pack(documents, config, -(-len(self._batch.tokens_T) // multiple) * multiple)
+        self._end_id, self._has_warned = config.end_id, False
+        self._start = self.measure()
+        earlier = (
+            read_manifest(some[0]).metadata for key, some in inputs.items() if key.startswith("training/")
+        )
+        # An earlier training that has no measurement leaves only its own result to compare with.
+        self._reference = next((one[PROSE]["reference"] for one in earlier if PROSE in one), self._start)
+
+    def measure(self) -> float:
+        """Return the current weights' mean loss on the prose, in nats per token."""
+        with torch.random.fork_rng(devices=[]):
+            (report,) = self._measure([self._batch])
+        # Training teaches a model where its documents end, which is no gain in language.
+        is_word_P = self._batch.targets_T[self._batch.supervised.places_P] != self._end_id
+        return float(report.losses_P.detach().cpu()[is_word_P].double().mean())
+
+    def find_warning(self, loss: float, training: str) -> str | None:
+        """Return a warning the first time that a measured loss has risen too far, and otherwise None."""
+        result = ProseLoss(reference=self._reference, start=self._start, end=loss)
+        if self._has_warned or not result.has_risen:
+            return None
+        self._has_warned = True
+        return f"warning: {result.describe_rise(training)}"
+
+    def summarise(self) -> dict[str, Any]:
+        """Measure the final weights, and return the entry for the training's manifest."""
+        return {
+            PROSE: ProseLoss(reference=self._reference, start=self._start, end=self.measure()).model_dump()
+        }

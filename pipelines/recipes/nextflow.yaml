@@ -1,0 +1,271 @@
+# yaml-language-server: $schema=recipe.schema.json
+# The paper's system on your own data: a language model learns to generate, edit and describe images.
+#
+#     nextscale run ./data --recipe nextflow
+#     nextscale run ./data --recipe nextflow --set tokenizer.autoencoder=null   # trains the dual-codebook tokenizer
+#
+# Any subset of the sources will do. It needs a GPU and about 100,000 records to give useful images. With less, use
+# the recipe `unified`. See docs/guide/nextflow.md; demo.yaml explains each section.
+#
+# As in the paper, the model has one head for words and codes, and reads residual inputs with self-correction. It goes
+# through alignment, pretraining at rising resolution, continued training, SFT and GRPO. It departs from the paper here:
+#
+#   - The language model is SmolLM2-135M, Qwen2.5-0.5B or Qwen2.5-1.5B, by the hardware, instead of Qwen2.5-VL-7B.
+#   - The tokenizer is a published autoencoder with a fitted codebook. Either tokenizer has cells of 8 pixels, not 16.
+#   - There are two resolutions up to 256 pixels instead of three up to 1,024, and images are cropped to squares.
+#   - Self-correction samples among fewer than 50 codes, in proportion to the smaller codebook.
+#   - The lengths follow the data, which is read several times. All stages after the alignment have the same mixture.
+#   - Without `sources.text`, the language model writes the text for the mixture itself.
+#   - The weights that were added for images learn faster than the others, and the text embeddings are frozen.
+#   - The learning rates are higher after pretraining, and scale reweighting starts with the first resolution.
+#   - The curation is that of `unified`, with a small captioner and a heuristic aesthetic score.
+#   - SFT uses the same records in the chat format. The paper's stage for reasoning (6.4) is left out.
+#   - GRPO's rewards are those of `unified`. The paper does not name its own.
+#
+# The sizes below are for a CPU. The section `fit` at the end changes them for GPUs, on which they have not run yet.
+
+format: 3
+name: nextflow
+seed: 0
+
+include:
+  unified-scratch: [
+    inference, curation, vlm, reinforcement.rewards, tokenizer_evaluation, family_evaluation, metrics,
+    fit.source_defaults, fit.rules.remote_gpus, fit.rules.shortlist, fit.rules.bf16, fit.rules.dis,
+  ]
+
+sources: {}
+
+curation:
+  t2i:
+    embedding:         # gives each image the aesthetic score by which the stage `continued` selects
+      encoder: {kind: transformers, model: facebook/dinov2-small}
+
+levels:
+  small: {schedule: [1, 2, 3, 4], cell: 8}         # 32 pixels, 30 tokens
+  large: {schedule: [1, 2, 3, 4, 6, 8], cell: 8}   # 64 pixels, 130 tokens
+
+tokenizer:
+  autoencoder: stabilityai/sd-vae-ft-mse   # MIT licence, 335 MB
+  small_decoder: auto                      # for GRPO's rollouts
+  level: large
+  sizes: {codebook_size: 512, stem: 2}
+  # The remaining keys apply only with `autoencoder: null`. They are the three stages of the paper's 3.1.
+  preset: photo
+  workers: 1
+  losses: {perceptual: 0}
+  min_psnr: 10
+  min_codebook_use: 0.002
+  semantic: {steps: 400, batch_size: 32}
+  pixel: {steps: 700, learning_rate: 4e-4}
+  joint: {steps: 200, learning_rate: 2e-4}
+  decoder: {steps: 200, learning_rate: 4e-4}
+
+tokens:
+  views: {count: 18}
+  self_correction: {probability: 1.0, share: 0.6, top_k: 2}
+
+model:
+  pretrained: HuggingFaceTB/SmolLM2-135M-Instruct
+
+replay:
+  texts: {share: 0.2, count: 256, tokens: 96}
+
+stages:
+  alignment:           # trains only the weights that were added for images (3.2.2)
+    level: small
+    trainable: new
+    readings: {mean: 0.5, max: 2, min_steps: 20, max_steps: 2000}
+    packs_per_step: 1
+    workers: 1
+    learning_rate: 3e-3
+    warmup_steps: 5
+    decay: 0
+    scale_reweight: 0.9
+    packing: &packing
+      max_tokens: 768
+      fill: 0.5        # a small batch, in a pack that still has room for a clip
+      oversize: alone
+      held_out: 0.02
+      min_held_out: 4  # a family that cannot spare any document is left out, and the others go on
+      repeat_scarce: true
+      min_balance: 0
+  pretrain_small: &stage   # trains all weights (3.2.3)
+    level: small
+    readings: {mean: 2, max: 6, min_steps: 20, max_steps: 50000}
+    packs_per_step: 1
+    workers: 1
+    learning_rate: 1e-4
+    new_learning_rate: 1e-3
+    # The head shares these weights. AdamW would move the rows of all the words that a batch lacks at the full rate.
+    embedding_learning_rate: 0
+    warmup_steps: 10
+    decay: 0           # the next stage goes on at the same rate
+    scale_reweight: 0.9
+    packing: *packing
+  pretrain_large:
+    <<: *stage
+    level: large
+    readings: {mean: 4, max: 12, min_steps: 40, max_steps: 100000}
+    decay: 0.3
+    final_learning_rate: 0.5
+  continued:           # trains on the half of the images with the best aesthetic scores (3.2.4)
+    <<: *stage
+    level: large
+    select:
+      t2i: {best: 0.5}
+    readings: {mean: 0.5, max: 2, min_steps: 10, max_steps: 5000}
+    learning_rate: 5e-5
+    new_learning_rate: 5e-4
+  sft:                 # uses the chat format, in which only the answers count in the loss (3.2.4)
+    <<: *stage
+    level: large
+    dialogue: true
+    readings: {mean: 1, max: 3, min_steps: 20, max_steps: 5000}
+    learning_rate: 5e-5
+    new_learning_rate: 5e-4
+    decay: 0.7
+    final_learning_rate: 0.05
+
+reinforcement:         # GRPO of an adapter for the coarse scales, on the captions of the curated images (3.2.5)
+  level: large
+  prompts: {captions: 2000}
+  steps: 200
+  prompts_per_step: 2
+  scales: 4
+  kl_weight: 0.01
+  learning_rate: 1e-4
+  warmup_steps: 2
+  checkpoint_every: 4
+  sampling: {guidance: 1, temperature: 0.8, final_temperature: 0.4}
+  judge_rollouts: false
+  compare: {samples: 16, samples_per_prompt: 4}
+
+evaluation:
+  stages: [rl]
+  prompts: captions
+  samples_per_prompt: 2
+  sampling: {guidance: 1.5, temperature: 0.6, final_temperature: 0.35, text_temperature: 0.1}
+
+fit:
+  mixture: {t2i: 0.42, understanding: 0.15, edit: 0.23, subject: 0.15, video: 0.05, web: 0.05, text: 0.25}
+  stage_families:
+    alignment: [t2i, understanding]
+  needs:
+    min_records: 100000
+    instead: For usable images from less, use --recipe unified
+  pixels: [64, 128, 256]
+  max_cpu_pixels: 64
+  rules:
+    pixels_128:
+      when: {pixels: [128]}
+      values:
+        levels.small.schedule: [1, 2, 3, 4, 6, 8]
+        levels.large.schedule: [1, 2, 3, 4, 6, 8, 12, 16]
+        reinforcement.scales: 6
+    pixels_256:
+      when: {pixels: [256]}
+      values:
+        levels.small.schedule: [1, 2, 3, 4, 6, 8, 12, 16]
+        levels.large.schedule: [1, 2, 3, 4, 6, 8, 12, 16, 24, 32]
+        reinforcement.scales: 8
+        curation.t2i.filters.min_side: 128
+        curation.t2i.main_subject.min_side: 224
+        curation.edit.filters.min_side: 128
+        curation.subject.filters.min_side: 128
+        curation.video.filters.min_side: 128
+        curation.web.images.min_side: 128
+    long_packs:        # a clip of three frames must fit
+      when: {pixels: [128, 256]}
+      values: &long_packs
+        stages.alignment.packing.max_tokens: 8192
+        stages.pretrain_small.packing.max_tokens: 8192
+        stages.pretrain_large.packing.max_tokens: 8192
+        stages.continued.packing.max_tokens: 8192
+        stages.sft.packing.max_tokens: 8192
+    cpu:
+      when: {device: cpu, cluster: false}
+      values:
+        curation.t2i.main_subject.max_images: 400   # the most typical ones
+        curation.t2i.captions.max_asked: 8
+        curation.video.max_asked: 3
+        tokens.views.flip: false                    # a mirror image takes as long to encode as another photo
+        stages.alignment.readings.max_steps: 30
+        stages.pretrain_small.readings.max_steps: 40
+        stages.pretrain_large.readings.max_steps: 100
+        stages.continued.readings.max_steps: 10
+        stages.sft.readings.max_steps: 30
+        reinforcement.steps: 4
+        reinforcement.prompts.captions: 16
+        evaluation.samples_per_prompt: 1
+        metrics: null                               # --set 'metrics={}' adds them
+    threads:
+      when: {device: cpu}
+      values:
+        tokenizer.threads: $threads
+        stages.alignment.threads: $threads
+        stages.pretrain_small.threads: $threads
+        stages.pretrain_large.threads: $threads
+        stages.continued.threads: $threads
+        stages.sft.threads: $threads
+        reinforcement.threads: $threads
+    gpu:
+      when: {device: cuda}
+      values:
+        <<: *long_packs
+        model.pretrained: Qwen/Qwen2.5-0.5B-Instruct
+        vlm.model: HuggingFaceTB/SmolVLM-500M-Instruct
+        replay.texts: {share: 0.2, count: 8192, tokens: 256}
+        tokens.device: cuda
+        tokenizer.preset: nextflow
+        tokenizer.sizes: {multipliers: [1, 2, 2, 4]}
+        tokenizer.losses: {}
+        tokenizer.semantic: {pretrained: google/siglip2-base-patch16-naflex}
+        tokenizer.batch_size: 32
+        tokenizer.pixel: {steps: 50000, adversarial_start: 10000}
+        tokenizer.joint: {steps: 20000, adversarial_start: 0}
+        tokenizer.decoder: {steps: 20000, adversarial_start: 0}
+        stages.alignment.learning_rate: 1e-3
+        stages.alignment.packing.fill: 1.0
+        stages.pretrain_small.packing.fill: 1.0
+        stages.pretrain_small.warmup_steps: 100
+        stages.pretrain_large.packing.fill: 1.0
+        stages.continued.packing.fill: 1.0
+        stages.sft.packing.fill: 1.0
+        reinforcement.checkpoint_every: 20
+        reinforcement.compare.samples: 256
+        family_evaluation.examples: 32
+        metrics.samples: 100
+    small_codebook:    # the preset's 32,768 codes are too many to fit to an autoencoder
+      when: {device: cuda}
+      assumes: [tokenizer.autoencoder]   # the rule is left out if you change this key
+      values: {tokenizer.sizes.codebook_size: 512}
+    much_data:
+      when: {device: cuda, min_records: 100000}
+      values:
+        tokenizer.sizes.codebook_size: 4096
+        tokens.self_correction.top_k: 12
+        tokens.views: null
+        replay.texts.count: 131072
+        stages.alignment.packs_per_step: 8
+        stages.pretrain_small.packs_per_step: 8
+        stages.pretrain_small.checkpoint_every: 1000
+        stages.pretrain_large.packs_per_step: 8
+        stages.pretrain_large.checkpoint_every: 1000
+        stages.continued.packs_per_step: 8
+        stages.sft.packs_per_step: 8
+    node:
+      when: {device: cuda, min_gpus: 4}
+      values:
+        model.pretrained: Qwen/Qwen2.5-1.5B-Instruct
+        vlm.model: HuggingFaceTB/SmolVLM2-2.2B-Instruct
+    all_gpus:          # one worker for each GPU, among which the fit splits each batch
+      when: {device: cuda}
+      values:
+        tokenizer.workers: $gpus
+        stages.alignment.workers: $gpus
+        stages.pretrain_small.workers: $gpus
+        stages.pretrain_large.workers: $gpus
+        stages.continued.workers: $gpus
+        stages.sft.workers: $gpus
+        reinforcement.workers: $gpus
