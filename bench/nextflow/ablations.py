@@ -32,8 +32,10 @@ from nextscale.pipelines.workspace.recipes.variants import Run, runs_of
 
 SIDE, TESTS = 48, 400
 
-_PLAIN = Sampling(guidance=1.0, temperature=1.0, text_temperature=0.0)
-_COLD = Sampling(guidance=1.0, temperature=0.3, final_temperature=0.1)
+_SAMPLINGS = {
+    "accuracy": Sampling(guidance=1.0, temperature=1.0),
+    "accuracy, cold": Sampling(guidance=1.0, temperature=0.3, final_temperature=0.1),
+}
 
 COMPARISONS = {
     "one head, against two": ("baseline", "two_heads"),
@@ -65,22 +67,20 @@ def main() -> None:
 
 
 def score_run(home: str, run: Run) -> dict[str, Any]:
-    """Return a trained model's accuracies, and its held-out image loss at each checkpoint."""
+    """Return a trained model's accuracies, and its held-out losses at each checkpoint."""
     folders = {place.asset.key: place.folder for place in Workspace(home, run.recipe).places()}
     training, level = folders["training/pretrain"], run.recipe.levels["shapes"]
     generator = Generator.load(training, folders["tokenizer/decoder"], level, run.recipe.model.text_tokenizer)
-    tests = {
-        "generation": (shapes.make_generations(TESTS), _PLAIN),
-        "generation, cold": (shapes.make_generations(TESTS), _COLD),
-        "description": (shapes.make_descriptions(TESTS, SIDE, max_text=40), _PLAIN),
-    }
-    scores: dict[str, Any] = {}
-    for name, (examples, sampling) in tests.items():
+    examples, scores = shapes.make_generations(TESTS), dict[str, Any]()
+    for name, sampling in _SAMPLINGS.items():
         results = solve_examples(generator, examples, sampling)
         scores[name] = fmean(one.check(result) for one, result in zip(examples, results, strict=True))
-    losses = read_table(storage.join(training, METRICS))["held_out/image"].drop_null().to_pylist()
+    metrics = read_table(storage.join(training, METRICS))
+    for modality in ("image", "text"):
+        losses = [round(one, 4) for one in metrics[f"held_out/{modality}"].drop_null().to_pylist()]
+        scores |= {f"{modality} loss": losses[-1], f"{modality} loss by checkpoint": losses}
     print(run.title, scores, flush=True)
-    return scores | {"image loss": losses[-1], "image loss by checkpoint": [round(one, 4) for one in losses]}
+    return scores
 
 
 def subtract(first: Sequence[dict[str, Any]], second: Sequence[dict[str, Any]]) -> dict[str, Any]:

@@ -18,7 +18,6 @@ curation:
   t2i:
     filters: {min_side: 48, min_entropy: 0, min_sharpness: 0, max_border: 1, max_frame: 1}
     duplicates: {max_distance: 0, max_colour_difference: 0}
-  understanding: {inverted: 1, rewritten: 0, knowledge: 0, text_rich: null}
 
 levels:
   shapes: {schedule: [1, 2, 3, 4, 6], cell: 8}   # 48 pixels, 66 tokens
@@ -37,8 +36,7 @@ model:
 stages:
   pretrain:
     level: shapes
-    mixture: {t2i: 0.85, understanding: 0.15}
-    steps: 1200
+    steps: 1500
     packs_per_step: 1
     workers: 1
     optimizer: muon
@@ -48,7 +46,7 @@ stages:
     caption_dropout: 0
     scale_reweight: 0.9
     checkpoint_every: 300
-    packing: {max_tokens: 720, fill: 1.0, held_out: 0.05, repeat_scarce: true, min_balance: 0}
+    packing: {max_tokens: 720, fill: 1.0, held_out: 0.05, min_balance: 0}
 
 metrics: null
 data_cards: false

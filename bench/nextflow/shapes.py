@@ -102,10 +102,10 @@ def make_generations(count: int, is_held_back: bool = False) -> list[Example]:
     return examples
 
 
-def make_descriptions(count: int, side: int, max_text: int = 20) -> list[Example]:
-    """Return new images to describe in at most `max_text` tokens."""
+def make_descriptions(count: int, side: int) -> list[Example]:
+    """Return new images to describe."""
     return [
-        Example([_draw(look, side, f"test description {n}")], partial(names, look), "text", max_text=max_text)
+        Example([_draw(look, side, f"test description {n}")], partial(names, look), "text", max_text=20)
         for n, look in enumerate(_choose_looks("descriptions", count))
     ]
 
