@@ -15,7 +15,7 @@ from nextscale.infra.families import BASE_FAMILY
 from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.catalogue import CATALOGUE
-from nextscale.infra.outputs.manifest import Output, read_table
+from nextscale.infra.outputs.manifest import Output, read_manifest, read_table
 from nextscale.jobs.common.fingerprints.pins import apply_pins
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.corrections.settings import CORRECTED_IMAGES
@@ -26,6 +26,9 @@ from nextscale.jobs.train.settings import Previews
 
 PREVIEW_JOB = "nextscale.jobs.evaluate.watched:run"
 """The entry point of the training job that also generates preview images. Stages with `previews` use it."""
+
+_MAX_TEXT_READINGS = 20
+"""The number of readings of each replay text in one stage above which the stage warns."""
 
 _HEAVY_CROP_FRACTION = 0.25
 """The fraction of an image's area that cropping may remove before the image is counted in a warning."""
@@ -86,9 +89,24 @@ def describe_data(place: Place, locator: Locator, captioned: list[str]) -> Itera
         yield from (data, *readings.lines, *(f"warning: {line}" for line in readings.warnings))
     else:
         yield f"{data}; {passes:,.1f} epochs"
+    yield from _warn_of_few_texts(packs, passes)
     yield from _name_contact_sheet(recipe, name, packs)
     if captioned and "tokens/t2i" in packs.upstream:
         yield from _describe_cropping(captioned[0], stage.level, recipe.levels[stage.level])
+
+
+def _warn_of_few_texts(packs: Place, epochs: float) -> Iterator[str]:
+    """Yield a warning if a stage reads the base model's own texts so often that it would memorise them."""
+    if not (packs.manifest and (folders := packs.upstream.get("tokens/replay_text"))):
+        return
+    figures, written = packs.manifest.metadata, read_manifest(folders[0]).metadata["tokens"]
+    if (
+        times := epochs * figures["tokens"] * figures["mixture"].get("text", 0) / written
+    ) > _MAX_TEXT_READINGS:
+        yield (
+            f"warning: each of the model's own texts is read {times:,.0f} times, so the model may memorise "
+            "them. Set sources.text, or raise replay.texts.count"
+        )
 
 
 def _name_contact_sheet(recipe: Recipe, name: str, packs: Place) -> Iterator[str]:

@@ -13,10 +13,12 @@ from typing import Any
 import torch
 
 from nextscale.infra.outputs.manifest import read_manifest
-from nextscale.jobs.common.models.load import load_text
+from nextscale.jobs.common.models.errors import blame_setting
+from nextscale.jobs.common.models.load import NAME_A_BACKBONE, load_text
 from nextscale.jobs.common.models.resolve import find_export
-from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.common.models.settings import LANGUAGE_MODELS, Model
 from nextscale.jobs.train.prose_settings import PROSE, ProseLoss
+from nextscale.model.hub import PIN
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.layout import PackedBatch, TextPart, pack
 from nextscale.model.transformer.loss import LossReport
@@ -25,9 +27,21 @@ Measure = Callable[[Sequence[PackedBatch]], Sequence[LossReport]]
 """A function that returns the losses of batches without training. All processes must call it together."""
 
 
+def read_paragraphs() -> list[str]:
+    """Return the paragraphs of the prose. Each is measured as a document of its own."""
+    return Path(__file__).with_name("prose.txt").read_text("utf-8").strip().split("\n\n")
+
+
 def starts_from_language_model(model: Model) -> bool:
-    """Return whether a recipe's initial model is a published language model, and not a nextscale model."""
-    return bool(model.pretrained) and not find_export(str(model.pretrained))
+    """Return whether a recipe's initial model is a published language model, and not a nextscale model.
+
+    Raises:
+        UserError: the model cannot be found.
+    """
+    if model.pretrained is None:
+        return False
+    with blame_setting("model.pretrained", NAME_A_BACKBONE):
+        return model.pretrained.partition(PIN)[0] in LANGUAGE_MODELS or not find_export(model.pretrained)
 
 
 class ProseWatch:
@@ -49,8 +63,7 @@ class ProseWatch:
             multiple: the multiple of positions to pad the batch to, or None for no padding.
         """
         text = load_text(text_tokenizer)
-        paragraphs = Path(__file__).with_name("prose.txt").read_text("utf-8").strip().split("\n\n")
-        documents = [[TextPart(text.encode(one)[: config.max_positions - 2])] for one in paragraphs]
+        documents = [[TextPart(text.encode(one)[: config.max_positions - 2])] for one in read_paragraphs()]
         self._measure, self._batch = measure, pack(documents, config)
         if multiple:
             self._batch = pack(documents, config, -(-len(self._batch.tokens_T) // multiple) * multiple)

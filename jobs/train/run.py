@@ -262,7 +262,7 @@ class _Trainer:
             self._order.share,
             world.agree_on_dtype(dtype),
             new_rate,
-            stage.offload_optimizer,
+            bool(stage.offload_optimizer),
             decay_embeddings=stage.decay_embeddings,
             embedding_rate=embedding_rate,
             optimizer=stage.optimizer,

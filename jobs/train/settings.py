@@ -174,11 +174,11 @@ class Stage(Section):
 
     If omitted, it is the lowest stage that fits into the GPUs' memory.
     """
-    offload_optimizer: bool = False
+    offload_optimizer: bool | None = False
     """Whether to keep the fp32 weights and optimizer state in CPU memory, and update them there.
 
     This saves 12 bytes of GPU memory per parameter, summed over all workers, but slows the steps. The update
-    uses `threads` threads.
+    uses `threads` threads. Null: only if nothing else makes the stage fit into the GPUs' memory.
     """
     learning_rate: float = Field(ge=0)
     """The peak learning rate. With 0, the stage only measures its losses and changes no weights."""
@@ -296,7 +296,7 @@ class Stage(Section):
 
     @model_validator(mode="after")
     def _check_optimizer(self) -> Self:
-        if not (spec := OPTIMIZERS[self.optimizer]).accepts(self.zero_stage, self.offload_optimizer):
+        if not (spec := OPTIMIZERS[self.optimizer]).accepts(self.zero_stage, bool(self.offload_optimizer)):
             setting = (
                 f"zero_stage {self.zero_stage}"
                 if self.zero_stage > spec.max_zero_stage

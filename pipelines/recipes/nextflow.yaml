@@ -13,7 +13,7 @@
 #   - The language model is SmolLM2-135M, Qwen2.5-0.5B or Qwen2.5-1.5B, by the hardware, instead of Qwen2.5-VL-7B.
 #   - The tokenizer is a published autoencoder with a fitted codebook. Either tokenizer has cells of 8 pixels, not 16.
 #   - There are two resolutions up to 256 pixels instead of three up to 1,024, and images are cropped to squares.
-#   - Self-correction samples among fewer than 50 codes, in proportion to the smaller codebook.
+#   - With a smaller codebook than the paper's, self-correction samples among fewer than 50 codes.
 #   - The lengths follow the data, which is read several times. All stages after the alignment have the same mixture.
 #   - Without `sources.text`, the language model writes the text for the mixture itself.
 #   - The weights that were added for images learn faster than the others, and the text embeddings are frozen.
@@ -49,9 +49,9 @@ tokenizer:
   autoencoder: stabilityai/sd-vae-ft-mse   # MIT licence, 335 MB
   small_decoder: auto                      # for GRPO's rollouts
   level: large
-  sizes: {codebook_size: 512, stem: 2}
+  sizes: {codebook_size: 512}
   # The remaining keys apply only with `autoencoder: null`. They are the three stages of the paper's 3.1.
-  preset: photo
+  preset: scenes                           # the smallest networks with cells of 8 pixels
   workers: 1
   losses: {perceptual: 0}
   min_psnr: 10
@@ -99,6 +99,7 @@ stages:
     new_learning_rate: 1e-3
     # The head shares these weights. AdamW would move the rows of all the words that a batch lacks at the full rate.
     embedding_learning_rate: 0
+    offload_optimizer: null   # only on a GPU that is too small without it, such as a T4
     warmup_steps: 10
     decay: 0           # the next stage goes on at the same rate
     scale_reweight: 0.9
@@ -167,7 +168,7 @@ fit:
       when: {pixels: [256]}
       values:
         levels.small.schedule: [1, 2, 3, 4, 6, 8, 12, 16]
-        levels.large.schedule: [1, 2, 3, 4, 6, 8, 12, 16, 24, 32]
+        levels.large.schedule: [1, 2, 3, 4, 6, 8, 12, 16, 32]
         reinforcement.scales: 8
         curation.t2i.filters.min_side: 128
         curation.t2i.main_subject.min_side: 224
@@ -178,11 +179,11 @@ fit:
     long_packs:        # a clip of three frames must fit
       when: {pixels: [128, 256]}
       values: &long_packs
-        stages.alignment.packing.max_tokens: 8192
-        stages.pretrain_small.packing.max_tokens: 8192
-        stages.pretrain_large.packing.max_tokens: 8192
-        stages.continued.packing.max_tokens: 8192
-        stages.sft.packing.max_tokens: 8192
+        stages.alignment.packing.max_tokens: 5120
+        stages.pretrain_small.packing.max_tokens: 5120
+        stages.pretrain_large.packing.max_tokens: 5120
+        stages.continued.packing.max_tokens: 5120
+        stages.sft.packing.max_tokens: 5120
     cpu:
       when: {device: cpu, cluster: false}
       values:
@@ -217,6 +218,7 @@ fit:
         vlm.model: HuggingFaceTB/SmolVLM-500M-Instruct
         replay.texts: {share: 0.2, count: 8192, tokens: 256}
         tokens.device: cuda
+        tokens.self_correction.top_k: 50
         tokenizer.preset: nextflow
         tokenizer.sizes: {multipliers: [1, 2, 2, 4]}
         tokenizer.losses: {}
@@ -239,12 +241,14 @@ fit:
     small_codebook:    # the preset's 32,768 codes are too many to fit to an autoencoder
       when: {device: cuda}
       assumes: [tokenizer.autoencoder]   # the rule is left out if you change this key
-      values: {tokenizer.sizes.codebook_size: 512}
+      values: {tokenizer.sizes.codebook_size: 512, tokens.self_correction.top_k: 2}
+    large_codebook:
+      when: {device: cuda, min_records: 100000}
+      assumes: [tokenizer.autoencoder]
+      values: {tokenizer.sizes.codebook_size: 4096, tokens.self_correction.top_k: 12}
     much_data:
       when: {device: cuda, min_records: 100000}
       values:
-        tokenizer.sizes.codebook_size: 4096
-        tokens.self_correction.top_k: 12
         tokens.views: null
         replay.texts.count: 131072
         stages.alignment.packs_per_step: 8

@@ -70,7 +70,7 @@ def _stage_load(setup: Setup, settings: TrainSettings) -> Load:
             positions=_pad_length(stage.packing.max_tokens),
             checkpointing=stage.gradient_checkpointing,
             zero_stage=stage.zero_stage if optimizer.max_zero_stage else None,
-            offload=stage.offload_optimizer and optimizer.can_offload,
+            offload=bool(stage.offload_optimizer) and optimizer.can_offload,
             optimizer=stage.optimizer,
             workers=workers,
             batches=math.ceil(stage.packs_per_step / workers),
@@ -80,7 +80,9 @@ def _stage_load(setup: Setup, settings: TrainSettings) -> Load:
 
     ways = [(1, False), (2, False), (1, True), (2, True), (3, False), (3, True)]
     ways = [way for way in ways if OPTIMIZERS[own.optimizer].accepts(way[0], offload=False)]
-    defaults = [{"zero_stage": zero, "gradient_checkpointing": on} for zero, on in ways]
+    defaults: list[Changes] = [{"zero_stage": zero, "gradient_checkpointing": on} for zero, on in ways]
+    if own.offload_optimizer is None and OPTIMIZERS[own.optimizer].can_offload:
+        defaults += [{**way, "offload_optimizer": True} for way in defaults]
     return Load(need, own, f"stages.{settings.stage_name}", "stage", defaults, _stage_remedies(setup, own))
 
 

@@ -22,11 +22,11 @@ _WEIGHT_BYTES, _TRAINED_BYTES = 4, 12
 
 def warn_of_high_rates(recipe: Recipe) -> None:
     """Warn once if stages train a language model's own weights at a rate that is meant for random weights."""
-    if not starts_from_language_model(recipe.model) or not (rates := dict(_iter_high_rates(recipe))):
+    if not (rates := dict(_iter_high_rates(recipe))) or not starts_from_language_model(recipe.model):
         return
     what = f"a learning rate of {max(rates.values()):g} is meant for random weights"
     options = " ".join(f"--set {key}=1e-4" for key in rates)
-    fix = f"Use --recipe nextflow, or add {options}"
+    fix = f"Add {options}" if recipe.name == "nextflow" else f"Use --recipe nextflow, or add {options}"
     warn(Notice(f"{next(iter(rates))}: {what}, and would make the language model forget its language. {fix}"))
 
 

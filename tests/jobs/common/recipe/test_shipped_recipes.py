@@ -17,7 +17,7 @@ from nextscale.pipelines.cli.run import FROM_SCRATCH
 from nextscale.pipelines.workspace.recipes.drafting import SHIPPED, draft, shipped_recipes
 
 RECIPES = list(shipped_recipes())
-WITH_AUTOENCODER = ("photos", *UNIFIED)
+WITH_AUTOENCODER = ("photos", "nextflow", *UNIFIED)
 
 
 def test_from_scratch_the_demo_needs_no_trained_model(tmp_path: Path) -> None:

@@ -1,0 +1,42 @@
+"""Record what `nextscale plan` estimates for the recipe `nextflow` on three machines. This is arithmetic.
+
+python -m bench.nextflow.plans
+"""
+
+from __future__ import annotations
+
+import json
+from tempfile import TemporaryDirectory
+from typing import Any
+
+from bench.harness import write_result
+from bench.orchestration.demo import nextscale
+
+MACHINES = {"T4": 1, "RTX-4090": 1, "H100": 8}
+"""The number of GPUs of each card."""
+
+RECORDS = {"t2i": 100_000, "edit": 10_000, "subject": 10_000, "video": 1000}
+
+
+def estimate_plan(card: str, gpus: int) -> dict[str, Any]:
+    """Return the peak memory and the total time of the plan for `RECORDS` on a machine."""
+    settings = [f"--set=sources.{family}.uri={family}" for family in RECORDS]
+    settings += [f"--set=expected.{family}.count={count}" for family, count in RECORDS.items()]
+    with TemporaryDirectory() as home:
+        options = ["--recipe=nextflow", f"--home={home}", f"--card={card}", f"--gpus={gpus}", *settings]
+        plan = json.loads(nextscale("plan", *options, "--json"))
+    jobs = plan["memory"]["assets"]
+    return {
+        "gpus": gpus,
+        "fits": all(job["fits"] for job in jobs),
+        "card_gib": plan["memory"]["card"]["gib"],
+        "peak_gib": round(max(job["gpu"] for job in jobs), 1),
+        "host_gib": round(max(job["host"] for job in jobs)),
+        "chosen": sorted({setting.rpartition(".")[2] for job in jobs for setting in job["chosen"]}),
+        "assumed_tflops": plan["cluster"]["tflops"],
+        "hours": round(plan["total"]["seconds"] / 3600, 1),
+    }
+
+
+if __name__ == "__main__":
+    write_result("nextflow-plans", {card: estimate_plan(card, n) for card, n in MACHINES.items()}, ["torch"])
