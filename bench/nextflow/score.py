@@ -81,9 +81,9 @@ def read_articles(path: Path) -> list[list[int]]:
     return [text.encode(line)[:_ARTICLE_TOKENS] for line in lines[:_ARTICLES]]
 
 
-def load_generator(home: Path, stage: str) -> Generator:
-    """Load the model of a stage, at the resolution at which that stage trained."""
-    trained = nextscale.load(home=home, stage=stage).trained
+def load_generator(home: Path, stage: str, step: int | None = None) -> Generator:
+    """Load the model or a checkpoint of a stage, at the resolution at which that stage trained."""
+    trained = nextscale.load(home=home, stage=stage, step=step).trained
     level = trained.levels[trained.level]
     return Generator.load(trained.transformer, trained.tokenizer, level, trained.text_tokenizer)
 

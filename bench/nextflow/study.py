@@ -17,6 +17,8 @@ from bench.nextflow.shapes import write_dataset
 
 SIDE = 32
 STEPS = {"alignment": 50, "pretrain_small": 60, "pretrain_large": 900, "continued": 40, "sft": 330}
+KEPT_EVERY = 300
+"""The interval of the checkpoints that `text_mixture.py` reads."""
 
 _FILTERS = {"min_side": SIDE, "min_entropy": 0, "min_sharpness": 0, "max_border": 1, "max_frame": 1}
 _ONLY_EXACT = {"max_distance": 0, "max_colour_difference": 0}
@@ -53,6 +55,7 @@ _SIZES: dict[str, Any] = {
     "reinforcement.threads": 1,
     "reinforcement.compare": None,
     "family_evaluation": None,
+    "stages.pretrain_large.keep_every": KEPT_EVERY,
     **{f"stages.{name}.steps": steps for name, steps in STEPS.items()},
     **{f"stages.{name}.threads": 1 for name in STEPS},
     **{f"stages.{name}.checkpoint_every": 150 for name in STEPS},
@@ -60,12 +63,12 @@ _SIZES: dict[str, Any] = {
 }
 
 
-def open_project(folder: Path) -> nextscale.Project:
-    """Write the study's data into a folder if it is missing, and return the project whose home is there."""
+def open_project(folder: Path, home: Path, changes: dict[str, Any] | None = None) -> nextscale.Project:
+    """Write the study's data into a folder if it is missing, and return the project with some changes."""
     write_dataset(folder / "data", SIDE)
     names = {"t2i": "images", "edit": "edits", "subject": "subjects"}
     sources = {f"sources.{family}.uri": str(folder / "data" / name) for family, name in names.items()}
-    return nextscale.Project("nextflow", folder / "home", sources | _DATA | _SIZES)
+    return nextscale.Project("nextflow", home, sources | _DATA | _SIZES | (changes or {}))
 
 
 def main() -> None:
@@ -74,7 +77,8 @@ def main() -> None:
     parser.add_argument("folder", type=Path, help="the folder for the data and the home")
     parser.add_argument("--select", help="the assets to build, as for `nextscale run`; default: all")
     options = parser.parse_args()
-    open_project(options.folder.resolve()).build(options.select)
+    folder = options.folder.resolve()
+    open_project(folder, folder / "home").build(options.select)
 
 
 if __name__ == "__main__":

@@ -8,6 +8,13 @@
 # All models are downloaded from Hugging Face. On smaller GPUs, `run` turns on settings that save memory, or
 # tells you what to change; see docs/reference/gpus.md. The learning rates and training lengths are starting points: this
 # recipe has not run on GPUs yet.
+#
+# This is not the paper's system, which is the recipe `nextflow`. It departs from the paper here:
+#
+#   - It has separate heads for words and codes (Figure 9).
+#   - It combines accumulated inputs with self-correction, which the paper found worse than none (Figure 10).
+#   - It trains only on captioned images. Without text in the mixture, the model forgets much of its language.
+#   - It has no continued training, SFT or GRPO, and Switti's tokenizer has no semantic branch.
 
 format: 3
 name: one-node

@@ -128,7 +128,15 @@ def test_a_rate_for_random_weights_warns_before_the_run_and_when_the_language_is
 
 
 def test_a_stage_warns_if_it_would_memorise_the_models_texts(whole, copy):
-    done = call(copy, "run", "--select", "training/sft", "--set", "stages.sft.steps=12", "--set=stages.sft.packs_per_step=24")
+    done = call(
+        copy,
+        "run",
+        "--select",
+        "training/sft",
+        "--set",
+        "stages.sft.steps=12",
+        "--set=stages.sft.packs_per_step=24",
+    )
     assert "each of the model's own texts is read" in done.stderr
     assert "own texts is read" not in whole[1].stderr
 
