@@ -124,6 +124,7 @@ _TRAINING = _STEPS | {
     "loss/held_out": "Validation loss on held-out documents, at each checkpoint.",
     "held_out/image": "Validation loss on image tokens only, without scale weights.",
     "held_out/text": "Validation loss on text tokens only.",
+    "held_out/prose": "Loss on some fixed prose, which shows whether a language model keeps its language.",
     "tokens": "Number of tokens in the step, without padding.",
     "tokens/text": "Text tokens that count in the loss.",
     "tokens/scale_*": "Tokens of scale {} that count in the loss.",

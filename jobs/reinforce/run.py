@@ -49,7 +49,7 @@ from nextscale.jobs.train.engine import start_engine
 from nextscale.jobs.train.harness import run_loop
 from nextscale.jobs.train.loop import Task, learning_rate, shared_checkpoints, sharing_task, train_to_end
 from nextscale.jobs.train.out_of_memory import for_batches
-from nextscale.jobs.train.prose_loss import ProseWatch, starts_from_language_model
+from nextscale.jobs.train.prose_loss import ProseWatch, is_prose_measured
 from nextscale.jobs.train.publish import REWARD, Row, commit_training, finish_training, is_trained, to_rows
 from nextscale.jobs.train.run import how_to_compute
 from nextscale.jobs.train.tensor_shards import NamedTensor
@@ -197,7 +197,7 @@ class _Trainer:
             model, world, zero_stage, decay, self._batches, dtype, loss=self._loss, weights=exact
         )
         self._prose: ProseWatch | None = None
-        if starts_from_language_model(task.settings.model):
+        if is_prose_measured(task.settings.model, section.start_from, task.inputs):
             text = task.settings.model.text_tokenizer
             self._prose = ProseWatch(self._measure_texts, model.config, text, task.inputs, self._multiple)
         self.checkpoints = shared_checkpoints(task, world, self._rate, self._keeps)

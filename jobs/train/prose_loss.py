@@ -1,7 +1,7 @@
 """Measure a model's loss on some fixed prose, to notice if training makes it forget its language.
 
-Only a model that descends from a published language model is measured. The prose in `prose.txt` is eight
-English paragraphs that were written for this purpose, so no language model has trained on them.
+Only the trainings of a recipe that starts from a published language model are measured. The prose in
+`prose.txt` is eight English paragraphs that were written for this purpose, so no model has trained on them.
 """
 
 from __future__ import annotations
@@ -12,7 +12,7 @@ from typing import Any
 
 import torch
 
-from nextscale.infra.outputs.manifest import read_manifest
+from nextscale.infra.outputs.manifest import find_manifest
 from nextscale.jobs.common.models.errors import blame_setting
 from nextscale.jobs.common.models.load import NAME_A_BACKBONE, load_text
 from nextscale.jobs.common.models.resolve import find_export
@@ -44,6 +44,25 @@ def starts_from_language_model(model: Model) -> bool:
         return model.pretrained.partition(PIN)[0] in LANGUAGE_MODELS or not find_export(model.pretrained)
 
 
+def is_prose_measured(model: Model, start_from: str | None, inputs: Mapping[str, Sequence[str]]) -> bool:
+    """Return whether a training measures the loss on prose, given its input folders by asset key.
+
+    A later training follows the earlier one, so that its workers do not need the language model's files.
+    """
+    if (earlier := _read_earlier_metadata(inputs)) is not None:
+        return PROSE in earlier
+    return not start_from and starts_from_language_model(model)
+
+
+def _read_earlier_metadata(inputs: Mapping[str, Sequence[str]]) -> Mapping[str, Any] | None:
+    """Return the manifest's metadata of the training among a job's inputs, or None if there is none."""
+    folder = next((some[0] for key, some in inputs.items() if key.startswith("training/")), None)
+    if folder is None:
+        return None
+    manifest = find_manifest(folder)
+    return manifest.metadata if manifest else {}
+
+
 class ProseWatch:
     """The loss on the prose during one training, compared with the loss of the language model."""
 
@@ -69,11 +88,8 @@ class ProseWatch:
             self._batch = pack(documents, config, -(-len(self._batch.tokens_T) // multiple) * multiple)
         self._end_id, self._has_warned = config.end_id, False
         self._start = self.measure()
-        earlier = (
-            read_manifest(some[0]).metadata for key, some in inputs.items() if key.startswith("training/")
-        )
-        # An earlier training that has no measurement leaves only its own result to compare with.
-        self._reference = next((one[PROSE]["reference"] for one in earlier if PROSE in one), self._start)
+        earlier = _read_earlier_metadata(inputs)
+        self._reference = earlier[PROSE]["reference"] if earlier else self._start
 
     def measure(self) -> float:
         """Return the current weights' mean loss on the prose, in nats per token."""

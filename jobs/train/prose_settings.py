@@ -10,7 +10,7 @@ from nextscale.infra.config.section import Section
 PROSE = "prose_loss"
 """The key of the `ProseLoss` in a training's manifest."""
 
-PROSE_METRIC = "prose/loss"
+PROSE_METRIC = "held_out/prose"
 """The name of the metric that holds the loss on the prose at a checkpoint."""
 
 MAX_RISE = 0.15

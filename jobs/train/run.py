@@ -59,7 +59,7 @@ from nextscale.jobs.train.modality_losses import by_modality
 from nextscale.jobs.train.optimizer_settings import OPTIMIZERS
 from nextscale.jobs.train.out_of_memory import for_stage
 from nextscale.jobs.train.pack_shuffle import POSITIONS, find_first_position
-from nextscale.jobs.train.prose_loss import ProseWatch, starts_from_language_model
+from nextscale.jobs.train.prose_loss import ProseWatch, is_prose_measured
 from nextscale.jobs.train.prose_settings import PROSE_METRIC
 from nextscale.jobs.train.publish import (
     METRICS,
@@ -279,7 +279,7 @@ class _Trainer:
         self._rows: list[Row] = []
         self._watch = HeldOutWatch(task.output, world.log)
         self._prose: ProseWatch | None = None
-        if starts_from_language_model(task.settings.model):
+        if is_prose_measured(task.settings.model, stage.start_from, task.inputs):
             text = task.settings.model.text_tokenizer
             self._prose = ProseWatch(self._engine.measure, config, text, task.inputs, multiple)
         self._samples: TrainingSamples | None = None

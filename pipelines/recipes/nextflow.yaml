@@ -16,10 +16,11 @@
 #   - With a smaller codebook than the paper's, self-correction samples among fewer than 50 codes.
 #   - The lengths follow the data, which is read several times. All stages after the alignment have the same mixture.
 #   - Without `sources.text`, the language model writes the text for the mixture itself.
+#   - Text is 20% of the tokens, where Table 1 has 25%. The alignment has 26% descriptions instead of half.
 #   - The weights that were added for images learn faster than the others, and the text embeddings are frozen.
-#   - The learning rates are higher after pretraining, and scale reweighting starts with the first resolution.
+#   - SFT, and the alignment on a CPU, have higher learning rates. Scale reweighting starts with the first resolution.
 #   - The curation is that of `unified`, with a small captioner and a heuristic aesthetic score.
-#   - SFT uses the same records in the chat format. The paper's stage for reasoning (6.4) is left out.
+#   - SFT uses the same records in the chat format. The reasoning (6.4) and the diffusion decoder (3.3) are left out.
 #   - GRPO's rewards are those of `unified`. The paper does not name its own.
 #
 # The sizes below are for a CPU. The section `fit` at the end changes them for GPUs, on which they have not run yet.
@@ -69,6 +70,7 @@ model:
   pretrained: HuggingFaceTB/SmolLM2-135M-Instruct
 
 replay:
+  share: 0             # a language model has no images to replay
   texts: {share: 0.2, count: 256, tokens: 96}
 
 stages:
@@ -90,7 +92,7 @@ stages:
       min_held_out: 4  # a family that cannot spare any document is left out, and the others go on
       repeat_scarce: true
       min_balance: 0
-  pretrain_small: &stage   # trains all weights (3.2.3)
+  pretrain_small: &stage   # trains the language model too (3.2.3)
     level: small
     readings: {mean: 2, max: 6, min_steps: 20, max_steps: 50000}
     packs_per_step: 1
@@ -129,6 +131,7 @@ stages:
     final_learning_rate: 0.05
 
 reinforcement:         # GRPO of an adapter for the coarse scales, on the captions of the curated images (3.2.5)
+  # The rewards are included above. For others, remove `reinforcement.rewards` there, and write them here.
   level: large
   prompts: {captions: 2000}
   steps: 200
@@ -222,6 +225,8 @@ fit:
         tokenizer.preset: nextflow
         tokenizer.sizes: {multipliers: [1, 2, 2, 4]}
         tokenizer.losses: {}
+        tokenizer.min_psnr: 15
+        tokenizer.min_codebook_use: 0.05
         tokenizer.semantic: {pretrained: google/siglip2-base-patch16-naflex}
         tokenizer.batch_size: 32
         tokenizer.pixel: {steps: 50000, adversarial_start: 10000}
@@ -253,8 +258,10 @@ fit:
         replay.texts.count: 131072
         stages.alignment.packs_per_step: 8
         stages.pretrain_small.packs_per_step: 8
+        stages.pretrain_small.readings.max_steps: null
         stages.pretrain_small.checkpoint_every: 1000
         stages.pretrain_large.packs_per_step: 8
+        stages.pretrain_large.readings.max_steps: null
         stages.pretrain_large.checkpoint_every: 1000
         stages.continued.packs_per_step: 8
         stages.sft.packs_per_step: 8

@@ -218,6 +218,13 @@ class Recipe(Section):
     """The hash of each family's applied corrections. It comes from the home, and no recipe file has it."""
 
     @model_validator(mode="after")
+    def _check_include(self) -> Self:
+        """Reject an `include` that remains, because reading a recipe's file has replaced that of the file."""
+        if self.include:
+            raise ValueError("include works only in a recipe's file, and cannot be set afterwards")
+        return self
+
+    @model_validator(mode="after")
     def _check_level_and_stage_names(self) -> Self:
         used = [("tokenizer", name) for name in self.tokenizer.levels]
         used += [("tokenizer_evaluation", name) for name in self.tokenizer_evaluation.levels or ()]
@@ -334,7 +341,7 @@ class Recipe(Section):
                 raise ValueError(f"{where}.{key} needs scores; add `curation.t2i.embedding: {{}}`")
             if one.best and self.tokens.only_used:
                 raise ValueError(
-                    f"{where}.best needs all tokens: use min_aesthetic, or tokens.only_used: false"
+                    f"{where}.best cannot be combined with tokens.only_used. Use min_aesthetic instead"
                 )
             parts = self._parts(str(one.family))
             if parts and (unknown := sorted({name.split("/")[0] for name in one.sources} - parts)):
@@ -499,9 +506,13 @@ class Recipe(Section):
 
     @property
     def replay_texts(self) -> ReplayTexts | None:
-        """The section `replay.texts`, or None if the recipe has its own text or no language to keep."""
+        """The section `replay.texts`, or None if the stages do not use it.
+
+        They use it if they train the text weights of a pretrained model, and there is no `sources.text`.
+        """
+        texts = self.replay.texts if self.replay and self.sources.text is None else None
         is_needed = self.model.pretrained and any(one.trains_language_model for one in self.stages.values())
-        return self.replay.texts if self.replay and is_needed and self.sources.text is None else None
+        return texts if texts and texts.share and is_needed else None
 
     def benchmarked(self, name: str) -> list[str]:
         """Return the names of the training stages after which a benchmark runs, in training order.

@@ -44,7 +44,7 @@ def split_batch(
         is_fixed: a function that says whether the value at a dotted key must stay. Fixed workers get a batch
             that suits them. A fixed batch gets as many workers as it has work for.
     """
-    if training == "tokenizer" and not recipe.tokenizer.is_frozen:
+    if training == "tokenizer":  # Even a frozen tokenizer's batch must be a multiple of its workers.
         return _split_images(recipe, gpus, is_fixed)
     if training == "reinforcement" and (rl := recipe.reinforcement):
         gpus = max(1, gpus - count_actor_gpus(rl))
@@ -91,7 +91,7 @@ def _split_images(recipe: Recipe, gpus: int, is_fixed: Callable[[str], bool]) ->
     """Split the tokenizer's batch, which must divide evenly at every level."""
     section, workers_key, batch_key = recipe.tokenizer, "tokenizer.workers", "tokenizer.batch_size"
     batch, workers = section.batch_size, section.workers
-    sizes = section.batch_sizes([recipe.levels[name] for name in section.levels])
+    sizes = [] if section.is_frozen else section.batch_sizes([recipe.levels[name] for name in section.levels])
     unit = math.lcm(*(batch // size for size in sizes))
     if not is_fixed(workers_key):
         workers = max(n for n in range(1, gpus + 1) if not is_fixed(batch_key) or batch % (n * unit) == 0)

@@ -56,7 +56,9 @@ def read_included(text: str, path: str, known: Mapping[str, str] | None = None) 
 
 
 def parse_with_includes(text: str, path: str, included: Mapping[str, str]) -> Values:
-    """Parse a recipe's text, and replace its `include` by the included values. They must not be modified.
+    """Parse a recipe's text, and replace its `include` by the included values.
+
+    The result may be cached, so callers must not modify it.
 
     Args:
         included: the result of `read_included`.
@@ -70,7 +72,11 @@ def parse_with_includes(text: str, path: str, included: Mapping[str, str]) -> Va
     values: Values = {}
     for name, keys in _parse_includes(text, path).items():
         if name not in included:
-            raise UserError(f"the included recipe {name!r} is missing", _locate(text, path), "Add --recipe")
+            what, fix = (
+                f"the home has no copy of the included recipe {name!r}",
+                "Name the recipe with --recipe",
+            )
+            raise UserError(what, _locate(text, path), fix)
         theirs = parse_with_includes(included[name], name, included)
         for key in keys:
             value: Any = theirs

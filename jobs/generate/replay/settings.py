@@ -36,8 +36,8 @@ class ReplayTexts(Section):
     They are used only if `sources.text` is not set, in each stage that trains the language model's weights.
     """
 
-    share: float = Field(default=0.2, gt=0, lt=1)
-    """The fraction of each such stage's tokens that comes from these texts."""
+    share: float = Field(default=0.2, ge=0, lt=1)
+    """The fraction of each such stage's tokens that comes from these texts. With 0, none is written."""
     count: int = Field(default=1024, ge=8, le=10_000_000)
     """The number of texts. If one of the stages has `dialogue: true`, a quarter of them are dialogues."""
     tokens: int = Field(default=128, ge=8, le=8192)

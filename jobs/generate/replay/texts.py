@@ -12,6 +12,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Sequence
+from itertools import takewhile
 from typing import Any
 
 import pyarrow as pa
@@ -24,6 +25,7 @@ from nextscale.infra.outputs.catalogue import BASE_FIELDS, CATALOGUE, Counts
 from nextscale.infra.outputs.document import Document, TextSegment, sample_id
 from nextscale.infra.outputs.manifest import Manifest, Output, Receipt, read_table
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.common.encoders.memory import worker_bytes
 from nextscale.jobs.common.formats.tar_writer import publish_documents
 from nextscale.jobs.common.models.load import load_language_model, load_text
 from nextscale.jobs.common.runtime.units import Unit, run_units
@@ -31,6 +33,7 @@ from nextscale.jobs.generate.device import choose_device, choose_dtype, job_devi
 from nextscale.jobs.generate.generator import sample_seeds
 from nextscale.jobs.generate.out_of_memory import generate_within_memory
 from nextscale.jobs.generate.replay.settings import DIALOGUES, PROSE, TEXTS_PER_UNIT, ReplayTextSettings
+from nextscale.model.text import TextTokenizer
 from nextscale.model.transformer.layout import TextPart
 from nextscale.model.transformer.sampling import SamplingOptions, TextSampling
 from nextscale.model.transformer.writer import Request
@@ -43,7 +46,8 @@ _OPENINGS = (
 """The first words of the prose. A document has no start token, so the model cannot choose the first word."""
 
 _QUESTION_TOKENS = 32
-_LAST_SENTENCE_END = re.compile(r".*(?:[.!?](?=\s)|[\u3002\uff01\uff1f])", re.DOTALL)
+_LAST_SENTENCE_END = re.compile(r".*(?:(?<!\d)[.!?](?=\s)|[\u3002\uff01\uff1f])", re.DOTALL)
+"""The text up to its last end of a sentence. The full stop after the number of a list item is none."""
 _ROWS = ".rows.parquet"
 _SCHEMA = pa.schema(
     [*BASE_FIELDS, ("opening", pa.string()), ("characters", pa.int64()), ("unit", pa.string())]
@@ -66,7 +70,10 @@ def run(spec: JobSpec[ReplayTextSettings], report: Reporter) -> Manifest:
             numbers = range(start, min(start + TEXTS_PER_UNIT, count))
             name = f"{kind.rpartition('/')[2]}-{start // TEXTS_PER_UNIT:06d}"
             units.append(Unit(name, (kind, numbers), len(numbers)))
-    receipts = run_units(output, units, _Writer, report, spec.resources, arguments=(spec,), noun="texts")
+    memory = 0 if spec.resources.gpus else worker_bytes([spec.settings.model])
+    receipts = run_units(
+        output, units, _Writer, report, spec.resources, arguments=(spec,), noun="texts", worker_bytes=memory
+    )
     files = [file for receipt in receipts for file in receipt.files]
     rows = [read_table(storage.join(spec.output, one.path)) for one in files if one.path.endswith(_ROWS)]
     catalogue = output.publish_table(CATALOGUE, pa.concat_tables(rows).sort_by("source"))
@@ -132,11 +139,7 @@ class _Writer:
     def _continue(
         self, names: Sequence[str], purpose: str, contexts: Sequence[Sequence[int]], tokens: int
     ) -> list[str]:
-        """Sample at most `tokens` tokens after each context, and return them as text.
-
-        A text that reaches the limit is cut after its last whole sentence, if it has one. The model would
-        otherwise learn to end its documents in the middle of a sentence.
-        """
+        """Sample at most `tokens` tokens after each context, and return them as text."""
         requests = [
             Request(
                 seed=self._derive_seed(name, purpose),
@@ -153,16 +156,30 @@ class _Writer:
             documents = generate_within_memory(self._model, requests, SamplingOptions(), sampling)
         except (ValueError, FloatingPointError) as error:
             raise UserError(str(error), "replay.texts", "Lower `tokens`, or use another model") from error
-        texts = []
-        for parts in documents:
-            ids = [int(one) for part in parts if isinstance(part, TextPart) for one in part.ids]
-            text = self._text.decode(ids)
-            sentences = _LAST_SENTENCE_END.match(text) if len(ids) >= tokens else None
-            texts.append((sentences[0] if sentences else text).rstrip())
-        return texts
+        sampled = (
+            [int(one) for part in parts if isinstance(part, TextPart) for one in part.ids]
+            for parts in documents
+        )
+        return [decode_sample(self._text, ids, tokens) for ids in sampled]
 
     def _derive_seed(self, name: str, purpose: str) -> int:
         return sample_seeds(f"{self._spec.seed}/{name}", purpose, 1)[0]
+
+
+def decode_sample(text: TextTokenizer, ids: Sequence[int], limit: int) -> str:
+    """Decode a sample of at most `limit` tokens, up to its first special token.
+
+    Some models have a second end token, after which an unrelated document follows. A sample that reaches the
+    limit is cut after its last whole sentence, if it has one. The model would otherwise learn to end its
+    documents in the middle of a sentence.
+    """
+    letter = text.encode("a")
+    # Decoding omits special tokens. Between two letters, even a token that is only a space leaves a trace.
+    without = text.decode([*letter, *letter])
+    ordinary = list(takewhile(lambda one: text.decode([*letter, one, *letter]) != without, ids))
+    decoded = text.decode(ordinary)
+    sentences = _LAST_SENTENCE_END.match(decoded) if len(ordinary) >= limit else None
+    return (sentences[0] if sentences else decoded).rstrip()
 
 
 def _build_document(name: str, turns: Sequence[str]) -> Document:

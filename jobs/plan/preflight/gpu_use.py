@@ -39,7 +39,9 @@ def describe_gpu_use(recipe: Recipe, pending: Collection[str], gpus: int) -> lis
         warnings.append("no training uses a GPU, because device is cpu. To use the GPUs: --set device=auto")
     for training in trainings:
         warnings += _describe_training(recipe, training, 0 if recipe.device == "cpu" else gpus)
-    if gpus and any(key.startswith("tokens/") and key != "tokens/text" for key in pending):
+    if gpus and any(
+        key.startswith("tokens/") and key not in ("tokens/text", "tokens/replay_text") for key in pending
+    ):
         warnings += _describe_extraction(recipe, gpus)
     return warnings
 

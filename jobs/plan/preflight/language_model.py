@@ -51,9 +51,8 @@ def require_main_memory(recipe: Recipe, gib: float) -> None:
             return
     except UserError:  # The checks of the models explain why this one cannot be read.
         return
-    what = (
-        f"training {recipe.model.pretrained} on a CPU needs over {needed:,.0f} GiB, but there are {gib:,.0f}"
-    )
+    what = f"training {recipe.model.pretrained} on a CPU needs over {needed:,.0f} GiB"
+    what += f", but the machine has {gib:,.0f} GiB"
     fix = suggest_language_models(recipe, lambda other: _estimate_cpu_gib(other) <= gib)
     raise_unless_check_is_off(UserError(what, "model.pretrained", fix or "Use a machine with more memory"))
 

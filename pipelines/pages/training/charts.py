@@ -37,6 +37,7 @@ _TRAINING_CHARTS = {
     "loss": {"training": LOSS, "held out": HELD_OUT_LOSS},
     "image loss": {"training": "image", "held out": "held_out/image"},
     "text loss": {"training": "text", "held out": "held_out/text"},
+    "loss on prose": {"held out": "held_out/prose"},
     "gradient norm": {"gradient norm": "gradient_norm"},
     "learning rate": {"learning rate": "learning_rate"},
 }

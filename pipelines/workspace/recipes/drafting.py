@@ -187,13 +187,14 @@ def read_recipe_file(path: str, known: HomeLayers | None = None) -> RecipeFile:
     """Read a recipe's file and the shipped recipes that it includes.
 
     Args:
-        known: a home's layers. A recipe that the home has included before is taken from there.
+        known: a home's layers. If the home runs this file, the recipes that it has included are kept.
 
     Raises:
         UserError: the file cannot be read, or its `include` is invalid.
     """
     text, current = yaml_model._read(path), known.current if known else None
-    included = read_included(text, path, current.file.included if current else None)
+    kept = current.file.included if current and current.file.path == storage.absolute(path) else None
+    included = read_included(text, path, kept)
     return RecipeFile(path=path, text=text, included=included)
 
 

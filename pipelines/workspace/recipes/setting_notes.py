@@ -87,7 +87,12 @@ def _describe_hidden(key: str, recipe: Recipe) -> Iterator[str]:
     for other, device in (("tokens", recipe.tokens.device), ("inference", recipe.inference.device)):
         if key == "device" and (recipe.device, device) == ("cpu", "cuda"):
             yield f"device is hidden by {other}.device, which is still cuda"
-    if section == "replay" and name != "share" and recipe.replay and not recipe.replay.share:
+    if (
+        section == "replay"
+        and name.partition(".")[0] not in ("share", "texts")
+        and recipe.replay
+        and not recipe.replay.share
+    ):
         yield f"{key} has no effect, because replay.share is 0"
     for spec in (spec for spec in FAMILY_SPECS if spec.enabled_by == f"sources.{spec.name}"):
         if is_within(key, f"curation.{spec.name}") and spec.name not in recipe.sources.given():

@@ -48,7 +48,13 @@ def test_any_sources_give_every_stage_and_text_after_the_alignment(tmp_path, fam
 
 @pytest.mark.parametrize(
     ("gpus", "model", "pixels", "captioner"),
-    [(0, "135M", 64, "256M"), (1, "0.5B", 256, "500M"), (2, "0.5B", 256, "500M"), (8, "1.5B", 256, "2.2B")],
+    [
+        (0, "135M", 64, "256M"),
+        (1, "0.5B", 256, "500M"),
+        (3, "0.5B", 256, "500M"),
+        (8, "1.5B", 256, "2.2B"),
+        (64, "1.5B", 256, "2.2B"),
+    ],
 )
 def test_the_hardware_chooses_the_models_and_the_resolution(tmp_path, gpus, model, pixels, captioner):
     recipe = fit(tmp_path, IMAGES, "expected.t2i.count=1e6", gpus=gpus).recipe
@@ -71,6 +77,15 @@ def test_the_hardware_chooses_the_models_and_the_resolution(tmp_path, gpus, mode
 def test_too_little_data_or_compute_is_said_plainly(tmp_path, gpus, records, lacks):
     note = fit(tmp_path, IMAGES, f"expected.t2i.count={records}", gpus=gpus).fit_note
     assert (f"but you have {lacks}." in note) == ("use --recipe unified" in note) == bool(lacks)
+
+
+def test_a_share_of_0_writes_no_texts_and_a_shipped_model_replays_no_images(tmp_path):
+    for settings, keys in (
+        (["replay.texts.share=0"], set()),
+        (["model.pretrained=builtin"], {"text/replay"}),
+    ):
+        recipe = fit(tmp_path, IMAGES, *settings).recipe
+        assert {one.key for one in job_assets(recipe) if one.group == "replay"} == keys
 
 
 def test_the_curation_is_that_of_unified_with_aesthetic_scores(tmp_path):
@@ -110,7 +125,7 @@ def test_a_model_that_main_memory_cannot_hold_is_refused_with_those_that_fit(tmp
         tmp_path, IMAGES, "tokenizer={pretrained: builtin}", f"model.pretrained={LANGUAGE_MODELS[2]}"
     ).recipe
     require_main_memory(recipe, 32)
-    with pytest.raises(UserError, match=r"needs over 23 GiB, but there are 16") as refusal:
+    with pytest.raises(UserError, match=r"needs over 23 GiB, but the machine has 16 GiB") as refusal:
         require_main_memory(recipe, 16)
     assert f"fits: {LANGUAGE_MODELS[0]}, {LANGUAGE_MODELS[1]}. To try" in str(refusal.value)
 

@@ -53,6 +53,11 @@ def test_a_wrong_include_is_refused_with_its_line(tmp_path, include, message):
     assert refusal.value.where.endswith("mine.yaml:3")
 
 
+def test_a_setting_cannot_include(tmp_path):
+    with pytest.raises(UserError, match="include works only in a recipe's file"):
+        begin(str(tmp_path), "photos", ["include={folder: [vlm]}"])
+
+
 def test_an_upgrade_of_the_included_recipe_changes_only_new_homes(tmp_path, monkeypatch):
     path = write(tmp_path, OWN + "stages: {pretrain: {mixture: {understanding: 0}}}")
     first = begin(str(tmp_path / "home"), path).recipe
@@ -62,4 +67,6 @@ def test_an_upgrade_of_the_included_recipe_changes_only_new_homes(tmp_path, monk
     monkeypatch.setattr(includes, "SHIPPED", upgraded.parent)
     assert begin(str(tmp_path / "home"), path).recipe == first
     assert begin(str(tmp_path / "home"), None, ["seed=1"]).recipe.curation == first.curation
+    copy = shutil.copy(path, tmp_path / "copy.yaml")
+    assert begin(str(tmp_path / "home"), str(copy)).recipe.curation.t2i.filters.min_side == 70
     assert begin(str(tmp_path / "new"), path).recipe.curation.t2i.filters.min_side == 70
