@@ -500,8 +500,8 @@ class Recipe(Section):
     def packed_stages(self) -> dict[str, Stage]:
         """The training stages by name, with the portions of `replay` added to their mixtures for packing."""
         stages = dict(self.stages)
-        for replay in filter(None, (self.replay, self.replay_texts)):
-            stages = {name: replay.mixed_into(one) for name, one in stages.items()}
+        for replay in (self.replay, self.replay_texts):
+            stages = {name: replay.mixed_into(one) if replay else one for name, one in stages.items()}
         return stages
 
     @property
