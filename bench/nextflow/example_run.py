@@ -26,6 +26,7 @@ def main() -> None:
     if options.home.exists() and any(options.home.iterdir()):
         parser.error(f"{options.home} is not empty, so its run would reuse results")
     figures = timed_run([str(options.data), "--recipe", "nextflow", "--home", str(options.home)])
+    del figures["cpu_seconds"]  # It counts all cores of the machine, also those that the run may not use.
     (training,) = nextscale.Project(home=options.home).folders("training/rl")
     write_result("nextflow-example", figures | {PROSE: read_manifest(training).metadata[PROSE]}, PACKAGES)
 
