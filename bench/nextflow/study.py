@@ -3,7 +3,8 @@
     python -m bench.nextflow.study ./study
     python -m bench.nextflow.score ./study PROSE
 
-The settings below change only the recipe's data and sizes. An interrupted run resumes.
+Apart from `_REWEIGHTING`, the settings below change only the recipe's data and sizes.
+An interrupted run resumes.
 """
 
 from __future__ import annotations
@@ -61,6 +62,10 @@ _SIZES: dict[str, Any] = {
     **{f"stages.{name}.checkpoint_every": 150 for name in STEPS},
     **{f"stages.{name}.packing.held_out": 0.005 for name in STEPS},
 }
+_REWEIGHTING = {
+    f"stages.{name}.scale_reweight": 0.0 if name in ("continued", "sft") else 0.9 for name in STEPS
+}
+"""The scale reweighting of the recorded run. The recipe has none at this size, which the ablations favour."""
 
 
 def open_project(folder: Path, home: Path, changes: dict[str, Any] | None = None) -> nextscale.Project:
@@ -68,7 +73,7 @@ def open_project(folder: Path, home: Path, changes: dict[str, Any] | None = None
     write_dataset(folder / "data", SIDE)
     names = {"t2i": "images", "edit": "edits", "subject": "subjects"}
     sources = {f"sources.{family}.uri": str(folder / "data" / name) for family, name in names.items()}
-    return nextscale.Project("nextflow", home, sources | _DATA | _SIZES | (changes or {}))
+    return nextscale.Project("nextflow", home, sources | _DATA | _SIZES | _REWEIGHTING | (changes or {}))
 
 
 def main() -> None:

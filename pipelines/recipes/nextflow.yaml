@@ -18,7 +18,7 @@
 #   - Without `sources.text`, the language model writes the text for the mixture itself.
 #   - Text is 20% of the tokens, where Table 1 has 25%. The alignment has 26% descriptions instead of half.
 #   - The weights that were added for images learn faster than the others, and the text embeddings are frozen.
-#   - SFT, and the alignment on a CPU, have higher learning rates. Scale reweighting starts with the first resolution.
+#   - SFT, and the alignment on a CPU, have higher learning rates.
 #   - The curation is that of `unified`, with a small captioner and a heuristic aesthetic score.
 #   - SFT uses the same records in the chat format. The reasoning (6.4) and the diffusion decoder (3.3) are left out.
 #   - GRPO's rewards are those of `unified`. The paper does not name its own.
@@ -83,7 +83,6 @@ stages:
     learning_rate: 3e-3
     warmup_steps: 5
     decay: 0
-    scale_reweight: 0.9
     packing: &packing
       max_tokens: 768
       fill: 0.5        # a small batch, in a pack that still has room for a clip
@@ -104,7 +103,6 @@ stages:
     offload_optimizer: null   # only on a GPU that is too small without it, such as a T4
     warmup_steps: 10
     decay: 0           # the next stage goes on at the same rate
-    scale_reweight: 0.9
     packing: *packing
   pretrain_large:
     <<: *stage
@@ -173,6 +171,10 @@ fit:
         levels.small.schedule: [1, 2, 3, 4, 6, 8, 12, 16]
         levels.large.schedule: [1, 2, 3, 4, 6, 8, 12, 16, 32]
         reinforcement.scales: 8
+        # As in the paper, only grids of over a thousand codes are reweighted (eq. 2). Small ones lose by it.
+        stages.pretrain_large.scale_reweight: 0.9
+        stages.continued.scale_reweight: 0.9
+        stages.sft.scale_reweight: 0.9
         curation.t2i.filters.min_side: 128
         curation.t2i.main_subject.min_side: 224
         curation.edit.filters.min_side: 128
