@@ -65,6 +65,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "jobs.tokenize.tokenizer.pretrained_names",
         "jobs.train.checkpoint_files",
         "jobs.train.pack_shuffle",
+        "jobs.train.prose_record",
         "jobs.train.readings",
         "jobs.train.so_far",
         "jobs.common.vlm.review",

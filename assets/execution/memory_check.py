@@ -16,8 +16,7 @@ from nextscale.infra.hardware.machines import Machine, read_memory_gib
 from nextscale.infra.job import JobSpec
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.fingerprints.pins import apply_pins
-from nextscale.jobs.common.fingerprints.shipped_models import find_shipped
-from nextscale.jobs.plan.preflight.memory import check_memory, fit_job, hardware_of
+from nextscale.jobs.plan.preflight.memory import check_main_memory, check_memory, fit_job, hardware_of
 
 
 def check_gpus_of(project: Project, assets: Sequence[JobAsset], but: JobAsset | None = None) -> list[str]:
@@ -54,18 +53,12 @@ def check_main_memory_of(project: Project, assets: Sequence[JobAsset]) -> None:
         UserError: the model does not fit into main memory.
     """
     recipe = project.recipe
-    trains = any(asset.key.removeprefix("training/") in recipe.stages for asset in assets)
-    if (
-        not trains
-        or recipe.runs_on_cluster
-        or not recipe.model.pretrained
-        or find_shipped(recipe.model.pretrained)
-    ):
+    if recipe.runs_on_cluster or not recipe.model.pretrained:
+        return
+    if all(one.key.removeprefix("training/") not in recipe.stages for one in assets):
         return
     if recipe.device == "cpu" or hardware_of(recipe, machines_of(project), is_cluster=False) is None:
-        from nextscale.jobs.plan.preflight.language_model import require_main_memory
-
-        require_main_memory(recipe, read_memory_gib())
+        check_main_memory(recipe, read_memory_gib())
 
 
 def fit_spec_to_gpus(project: Project, asset: JobAsset, spec: JobSpec[Any], report: Reporter) -> JobSpec[Any]:

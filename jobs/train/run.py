@@ -60,7 +60,7 @@ from nextscale.jobs.train.optimizer_settings import OPTIMIZERS
 from nextscale.jobs.train.out_of_memory import for_stage
 from nextscale.jobs.train.pack_shuffle import POSITIONS, find_first_position
 from nextscale.jobs.train.prose_loss import ProseWatch, is_prose_measured
-from nextscale.jobs.train.prose_settings import PROSE_METRIC
+from nextscale.jobs.train.prose_record import PROSE_METRIC
 from nextscale.jobs.train.publish import (
     METRICS,
     Row,

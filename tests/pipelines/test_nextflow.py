@@ -108,6 +108,15 @@ def test_the_loss_on_prose_starts_at_the_language_models_and_follows_the_stages(
     assert "forgetting its language" not in whole[1].stderr
 
 
+def test_workers_with_sharded_weights_measure_the_same_loss_on_prose(copy):
+    alone = metadata_of(copy, "training/sft")["prose_loss"]
+    options = {"stages.sft.workers": 2, "stages.sft.packs_per_step": 2, "stages.sft.zero_stage": 3}
+    assert call(copy, "run", "--select", "training/sft", *as_options(options)).returncode == 0
+    sharded = metadata_of(copy, "training/sft")["prose_loss"]
+    assert (sharded["reference"], sharded["start"]) == pytest.approx((alone["reference"], alone["start"]))
+    assert sharded["end"] != alone["end"]
+
+
 def test_the_text_embeddings_stay_as_they_were(inputs, whole):
     before = load_file(f"{inputs[1]['model.pretrained']}/model.safetensors")
     after = nextscale.load(home=whole[0]).transformer.state_dict()
@@ -159,9 +168,7 @@ def test_the_export_answers_and_generates(whole, tmp_path):
     model = nextscale.load(tmp_path / "model")
     assert model.generate("a rose")[0].size == (32, 32)
     assert json.loads((tmp_path / "model/transformer/config.json").read_text())["dialogue"]
-    assert "replay" in (tmp_path / "model/README.md").read_text() + "".join(
-        one.read_text() for one in (tmp_path / "model").rglob("*.md")
-    )
+    assert isinstance(model.write("Hello?", mode="text", max_tokens=4)[0][0], str)
 
 
 def test_the_users_own_text_replaces_the_models(inputs, tmp_path):

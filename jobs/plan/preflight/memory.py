@@ -1,6 +1,6 @@
-"""Adapt jobs to the memory of the GPUs that they will run on, and reject the jobs that cannot fit.
+"""Adapt jobs to the memory of the machines that they will run on, and reject the jobs that cannot fit.
 
-Importing this module does not load torch. Only a run on GPUs does.
+Importing this module does not load torch. Only a run on GPUs, or with a language model, does.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ from pydantic import BaseModel
 from nextscale.infra.errors import UserError
 from nextscale.infra.hardware.machines import Machine
 from nextscale.infra.hardware.out_of_memory import raise_unless_check_is_off
+from nextscale.jobs.common.fingerprints.shipped_models import find_shipped
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.plan.estimate.gpu_cards import H100, Hardware, parse_card, weakest_card
 
@@ -53,6 +54,14 @@ def check_memory(recipe: Recipe, jobs: Mapping[str, BaseModel], hardware: Hardwa
     if hardware.is_assumed:
         warnings.append(f"no GPU is running yet, so settings are chosen for an {H100}; set {CARD_VARIABLE}")
     return warnings
+
+
+def check_main_memory(recipe: Recipe, gib: float) -> None:
+    """Raise a `UserError` if a CPU with `gib` GiB cannot train the recipe's language model, if it has one."""
+    if recipe.model.pretrained and not find_shipped(recipe.model.pretrained):
+        from nextscale.jobs.plan.preflight.language_model import require_main_memory
+
+        require_main_memory(recipe, gib)
 
 
 def _add_language_models(
