@@ -168,7 +168,7 @@ def test_the_export_answers_and_generates(whole, tmp_path):
     model = nextscale.load(tmp_path / "model")
     assert model.generate("a rose")[0].size == (32, 32)
     assert json.loads((tmp_path / "model/transformer/config.json").read_text())["dialogue"]
-    assert isinstance(model.write("Hello?", mode="text", max_tokens=4)[0][0], str)
+    assert model.write("Hello?", mode="text", max_text=4, text_temperature=1).written[0][0][0]
 
 
 def test_the_users_own_text_replaces_the_models(inputs, tmp_path):

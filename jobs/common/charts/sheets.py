@@ -169,15 +169,20 @@ def text_sheet(groups: Mapping[str, Sequence[tuple[str, str]]], title: str) -> b
     y = 2 * _TEXT_MARGIN + 4
     for name, rows in groups.items():
         pen.line((_TEXT_MARGIN, y, _TEXT_WIDTH - _TEXT_MARGIN, y), LINES)
-        pen.text((_TEXT_MARGIN, y + 3), name, GREEN if name == "kept" else RED, font(13))
+        pen.text((_TEXT_MARGIN, y + 3), _join_lines(name), GREEN if name == "kept" else RED, font(13))
         y += _TEXT_LINE + 3
-        for opening, detail in rows:
+        for opening, detail in (map(_join_lines, row) for row in rows):
             room = _TEXT_WIDTH - 3 * _TEXT_MARGIN - pen.textlength(detail, font(11))
             pen.text((2 * _TEXT_MARGIN, y), _truncate(pen, opening, room), INK, font(12, opening))
             pen.text((_TEXT_WIDTH - _TEXT_MARGIN, y + 1), detail, MUTED, font(11), anchor="ra")
             y += _TEXT_LINE
         y += _TEXT_LINE - 3
     return encode_picture(sheet)
+
+
+def _join_lines(text: str) -> str:
+    """Return a text as one line, with single spaces. Pillow cannot measure a text of several lines."""
+    return " ".join(text.split())
 
 
 def _cell_size(images: Images) -> int:
@@ -259,7 +264,7 @@ def _count_lines(label: str, width: int, most: int) -> int:
 def _wrap(text: str, face: ImageFont.FreeTypeFont, width: int, lines: int) -> Sequence[str]:
     """Break text into lines that fit, at spaces if possible; text that is cut off ends in an ellipsis."""
     wrapped: list[str] = []
-    rest = " ".join(text.split())
+    rest = _join_lines(text)
     while rest and len(wrapped) < lines:
         end = min(len(rest), width)  # No character is narrower than a pixel.
         # Bisection is safe only for ASCII: in scripts that join letters, one more letter can make a line

@@ -28,6 +28,7 @@ from nextscale.jobs.common.charts.sheets import (
     reconstruction_sheet,
     sample_grid,
     sample_sheet,
+    text_sheet,
 )
 from nextscale.jobs.common.charts.style import GREEN, MAX_BYTES, RED, encode_picture
 from nextscale.jobs.pack.show import pack_fill, packer_bars
@@ -284,3 +285,10 @@ def test_words_on_a_sheet_of_large_pictures_stay_readable() -> None:
     words = np.asarray(_open(png).convert("L"))[:, :150]
     plain = np.asarray(sample_sheet([SampleRow("a prompt", [], [])]).convert("L"))[:, :150]
     assert np.abs(words[:60].astype(int) - plain[:60]).max() < 48
+
+
+def test_a_text_sheet_shows_texts_of_several_lines_as_one_line():
+    def draw(space):
+        return text_sheet({f"1.{space}Why?": [(f"First.{space}Second.", f"the{space}model")]}, "Texts")
+
+    assert draw("\n\n") == draw("\r\n") == draw(" ") != draw("")
