@@ -9,6 +9,7 @@ from nextscale.assets.evaluate.metrics import _lineage
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.tokenize.tokens import TOKENIZER, tokens_read
 from nextscale.assets.train.training import GPUS
+from nextscale.infra.families import TEXT_ONLY
 from nextscale.infra.job import Resources
 from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.jobs.common.recipe import Recipe
@@ -56,16 +57,19 @@ def _check_learnt(output: Published) -> Verdict:
     families = output.manifest.metadata["families"]
     if not families:
         return Verdict(False, "no document is held out. Raise the stages' packing.min_held_out")
+    # A model is the best predictor of its own texts from the start, so their loss cannot fall.
+    replayed = TEXT_ONLY if "text/replay" in output.inputs else ()
+    learning = {name: one for name, one in families.items() if name not in replayed}
     problems = [
         f"the held-out loss of {family} did not fall: {one['loss_at_start']:.2f} to {one['loss']:.2f}"
-        for family, one in families.items()
+        for family, one in learning.items()
         if not one["loss"] < one["loss_at_start"]
     ]
     (packs,) = (folders[0] for key, folders in output.inputs.items() if key.startswith("packs/"))
     if missing := sorted(read_manifest(packs).metadata["mixture"].keys() - families.keys()):
         fix = "Mix it into the first stage too, with packing.min_held_out"
         problems.append(f"{', '.join(missing)} is not evaluated, because nothing of it is held out. {fix}")
-    return no_problems(problems, f"the held-out loss fell for {', '.join(families)}")
+    return no_problems(problems, f"the held-out loss fell for {', '.join(learning)}")
 
 
 _LEARNT = Check(

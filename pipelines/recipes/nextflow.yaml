@@ -87,7 +87,7 @@ stages:
       max_tokens: 768
       fill: 0.5        # a small batch, in a pack that still has room for a clip
       oversize: alone
-      held_out: 0.02
+      held_out: 0.1
       min_held_out: 4  # a family that cannot spare any document is left out, and the others go on
       repeat_scarce: true
       min_balance: 0
@@ -258,6 +258,11 @@ fit:
       values:
         tokens.views: null
         replay.texts.count: 131072
+        stages.alignment.packing.held_out: 0.005
+        stages.pretrain_small.packing.held_out: 0.005
+        stages.pretrain_large.packing.held_out: 0.005
+        stages.continued.packing.held_out: 0.005
+        stages.sft.packing.held_out: 0.005
         stages.alignment.packs_per_step: 8
         stages.pretrain_small.packs_per_step: 8
         stages.pretrain_small.readings.max_steps: null
