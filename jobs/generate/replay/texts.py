@@ -25,6 +25,7 @@ from nextscale.infra.outputs.catalogue import BASE_FIELDS, CATALOGUE, Counts
 from nextscale.infra.outputs.document import Document, TextSegment, sample_id
 from nextscale.infra.outputs.manifest import Manifest, Output, Receipt, read_table
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.common.charts.sheets import text_sheet
 from nextscale.jobs.common.encoders.memory import worker_bytes
 from nextscale.jobs.common.formats.tar_writer import publish_documents
 from nextscale.jobs.common.models.load import load_language_model, load_text
@@ -53,6 +54,7 @@ _SCHEMA = pa.schema(
     [*BASE_FIELDS, ("opening", pa.string()), ("characters", pa.int64()), ("unit", pa.string())]
 )
 _OPENING_CHARACTERS = 200
+_SHOWN = 10
 
 Batch = tuple[str, range]
 """The texts of one work unit: `PROSE` or `DIALOGUES`, and their numbers."""
@@ -77,8 +79,16 @@ def run(spec: JobSpec[ReplayTextSettings], report: Reporter) -> Manifest:
     files = [file for receipt in receipts for file in receipt.files]
     rows = [read_table(storage.join(spec.output, one.path)) for one in files if one.path.endswith(_ROWS)]
     catalogue = output.publish_table(CATALOGUE, pa.concat_tables(rows).sort_by("source"))
+    report.picture("samples", output.picture("samples", _draw_openings(rows)))
     counts = sum((receipt.counts for receipt in receipts), Counts())
     return commit(spec, [catalogue, *files], counts, {"texts": counts.kept})
+
+
+def _draw_openings(tables: Sequence[pa.Table]) -> bytes:
+    """Render the openings of some texts of the first and the last unit, which may hold dialogues."""
+    rows = {row["source"]: row for table in (tables[0], tables[-1]) for row in table[:_SHOWN].to_pylist()}
+    kept = [(row["opening"], name) for name, row in rows.items() if row["status"] == "kept"]
+    return text_sheet({"kept": kept}, "Texts that the base model wrote")
 
 
 class _Writer:
