@@ -57,7 +57,7 @@ tokenizer:
   losses: {perceptual: 0}
   min_psnr: 10
   min_codebook_use: 0.002
-  semantic: {steps: 400, batch_size: 32}
+  semantic: {pretrained: facebook/dinov2-small}
   pixel: {steps: 700, learning_rate: 4e-4}
   joint: {steps: 200, learning_rate: 2e-4}
   decoder: {steps: 200, learning_rate: 4e-4}

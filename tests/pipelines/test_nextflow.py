@@ -135,7 +135,7 @@ def test_a_rate_for_random_weights_warns_before_the_run_and_when_the_language_is
     assert "stages.sft.learning_rate: a learning rate of 0.07 is meant for random weights" in before
     assert "warning: the model is forgetting its language" in during
     assert "Lower stages.sft.learning_rate" in during
-    assert "language_kept" in done.stdout + done.stderr
+    assert "warning: training/sft: the model is forgetting its language" in during  # The check fails too.
 
 
 def test_a_stage_warns_if_it_would_memorise_the_models_texts(whole, copy):
@@ -185,8 +185,12 @@ def test_the_users_own_text_replaces_the_models(inputs, tmp_path):
 def test_one_setting_trains_the_dual_codebook_tokenizer(inputs, tmp_path):
     folder, overrides = inputs
     own = {"tokenizer.autoencoder": None, "tokenizer.batch_size": 2, "tokenizer.min_codebook_use": 1e-6}
-    own |= {f"tokenizer.{stage}.steps": 1 for stage in ("semantic", "pixel", "joint", "decoder")}
-    own |= {"tokenizer.semantic.batch_size": 4, "reinforcement": None, "family_evaluation": None}
+    own |= {f"tokenizer.{stage}.steps": 1 for stage in ("pixel", "joint", "decoder")}
+    own |= {
+        "tokenizer.semantic.pretrained": str(folder / "dino"),
+        "reinforcement": None,
+        "family_evaluation": None,
+    }
     own = {key: one for key, one in overrides.items() if not key.startswith("reinforcement.")} | own
     run(
         tmp_path / "home",
