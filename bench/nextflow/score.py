@@ -9,6 +9,7 @@ The scores of each stage are kept in the study's folder, so an interrupted run r
 from __future__ import annotations
 
 import argparse
+import io
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
@@ -16,6 +17,7 @@ from statistics import fmean
 from typing import Any
 
 import torch
+from PIL import Image
 from transformers import AutoModelForCausalLM
 
 import nextscale
@@ -51,7 +53,7 @@ _QUESTIONS = {
 }
 """Plain questions, each with the words of which a right answer has one."""
 
-_PICTURE = Path(__file__).parents[2] / "docs/pictures/nextflow-study.png"
+_PICTURE = Path(__file__).parents[2] / "docs/pictures/nextflow-study.jpg"
 _SHOWN = 8
 
 
@@ -72,7 +74,7 @@ def main() -> None:
         generator = load_generator(home, STAGES[-1])
         figures["tokenizer"] = {"reconstructions": score_reconstructions(generator)}
         write_result("nextflow-study", figures, PACKAGES)
-        _PICTURE.write_bytes(draw_samples(generator))
+        Image.open(io.BytesIO(draw_samples(generator))).convert("RGB").save(_PICTURE, quality=88)
 
 
 def read_articles(path: Path) -> list[list[int]]:

@@ -13,7 +13,7 @@
 #
 #   - It has separate heads for words and codes (Figure 9).
 #   - It combines accumulated inputs with self-correction, which the paper found worse than none (Figure 10).
-#   - It trains only on captioned images. Without text in the mixture, the model forgets much of its language.
+#   - It trains only on captioned images. No stage has text in its mixture.
 #   - It has no continued training, SFT or GRPO, and Switti's tokenizer has no semantic branch.
 
 format: 3

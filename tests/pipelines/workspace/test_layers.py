@@ -19,7 +19,7 @@ from nextscale.infra.files import storage
 from nextscale.infra.notices import Notice
 from nextscale.infra.plugins.settings import plugins_in
 from nextscale.infra.plugins.trust import is_trusted
-from nextscale.jobs.common.recipe import read_recipe
+from nextscale.jobs.common.recipe import includes, read_recipe
 from nextscale.jobs.common.recipe.merge import flatten, get_value
 from nextscale.pipelines.api.announcements import describe_unused_sources
 from nextscale.pipelines.project import project_from_environment
@@ -362,7 +362,7 @@ def test_an_upgrade_of_a_shipped_recipe_changes_only_new_homes(tmp_path, monkeyp
     newer = shutil.copytree(SHIPPED, tmp_path / "newer")
     text = (newer / "photos.yaml").read_text()
     (newer / "photos.yaml").write_text(text.replace("passes: 16", "passes: 4").replace(": 4000", ": 2000"))
-    monkeypatch.setattr(drafting, "SHIPPED", newer)
+    monkeypatch.setattr(includes, "SHIPPED", newer)
     assert run("photos", IMAGES) == run(None, asked="auto") == before
     assert list_changes(before, read("photos", IMAGES, home="new").recipe) == {
         "model.passes": 4,
@@ -420,7 +420,7 @@ def test_a_damaged_file_of_layers_is_named_and_never_overwritten(tmp_path, conte
 
 def test_the_layers_of_a_newer_release_are_refused(tmp_path):
     run("photos", IMAGES)
-    (tmp_path / "home/recipes/layers.json").write_text('{"format": 3}')
+    (tmp_path / "home/recipes/layers.json").write_text('{"format": 4}')
     with pytest.raises(UserError, match="Upgrade nextscale"):
         run(None, "seed=1")
 
