@@ -219,7 +219,7 @@ class Recipe(Section):
 
     @model_validator(mode="after")
     def _check_include(self) -> Self:
-        """Reject an `include` that remains, because reading a recipe's file has replaced that of the file."""
+        """Reject an `include` from `--set` or a variant. A file's `include` is resolved before validation."""
         if self.include:
             raise ValueError("include works only in a recipe's file, and cannot be set afterwards")
         return self

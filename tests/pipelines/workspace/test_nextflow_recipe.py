@@ -1,6 +1,7 @@
 """What the recipe `nextflow` resolves to for each machine and set of sources, and what it refuses at once."""
 
 import itertools
+import warnings
 
 import pytest
 from tests.nextflow_inputs import STAGES, write_language_model
@@ -111,9 +112,11 @@ def test_the_dual_codebook_tokenizer_has_the_papers_codebook_on_a_gpu(tmp_path, 
 
 def test_unified_warns_of_its_rates_only_if_it_is_given_a_language_model(tmp_path):
     model = f"model.pretrained={LANGUAGE_MODELS[0]}"
-    with pytest.warns(Notice) as notices:  # noqa: PT031
+    with warnings.catch_warnings():
+        warnings.simplefilter("error", Notice)
         for recipe, settings in (("unified", []), ("unified-scratch", []), ("nextflow", [model])):
             warn_of_high_rates(fit(tmp_path, IMAGES, *settings, recipe=recipe).recipe)
+    with pytest.warns(Notice) as notices:
         warn_of_high_rates(fit(tmp_path, IMAGES, model, recipe="unified").recipe)
     (message,) = (str(one.message) for one in notices)
     assert "a learning rate of 0.01 is meant for random weights" in message
@@ -147,8 +150,8 @@ def test_the_trainings_fit_the_card_and_offload_only_if_they_must(tmp_path, card
     ).recipe
     (asset,) = (one for one in job_assets(recipe) if one.key == "training/pretrain_large")
     hardware = Hardware(parse_card(card, "card"), gpus, gpus, 512)
-    settings, _, warnings = fit_job(recipe, asset.key, asset.settings(recipe, None), hardware)
-    assert (bool(settings.stage.offload_optimizer), warnings) == (offloads, [])
+    settings, _, cautions = fit_job(recipe, asset.key, asset.settings(recipe, None), hardware)
+    assert (bool(settings.stage.offload_optimizer), cautions) == (offloads, [])
 
 
 @pytest.mark.parametrize("fault", ["missing", "unsupported", "too large"])
