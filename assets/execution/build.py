@@ -71,6 +71,7 @@ from nextscale.assets.home.locate import (
     find_drops,
     input_partitioning,
 )
+from nextscale.assets.home.measurements import store_measurement
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.namespace import UNPREFIXED
@@ -88,6 +89,7 @@ from nextscale.infra.plugins.archive import archive_plugins
 from nextscale.infra.plugins.settings import plugins_in
 from nextscale.infra.reporter import Reporter, SilentReporter
 from nextscale.infra.system.alive import in_turn
+from nextscale.infra.system.metering import metering
 from nextscale.infra.system.turns import raise_if_canceled
 from nextscale.jobs.common.fingerprints.pins import apply_pins, pin, revisions
 from nextscale.jobs.curate.corrections.log import FILE as CORRECTIONS_FILE
@@ -239,13 +241,19 @@ def _materialize(
             raise
         _await_earlier_drops(asset.key, partition, project, records.drops(), context)
         start, place = time.monotonic(), prepare()
-    manifest, reused = (place.manifest, True) if place.manifest else _build_output(place, project, context)
-    if not is_stand_in(place):
-        record(project, place)
-    if reused and is_exempt_from_checks(place, records.latest(asset.key, partition)):
-        verdicts = [(check, Verdict(True, f"not run again: {why_outdated(place)}")) for check in asset.checks]
-    else:
-        verdicts = run_checks(place, manifest, project)
+    with metering() as meter:
+        manifest, reused = (
+            (place.manifest, True) if place.manifest else _build_output(place, project, context)
+        )
+        if not is_stand_in(place):
+            record(project, place)
+        if reused and is_exempt_from_checks(place, records.latest(asset.key, partition)):
+            skipped = Verdict(True, f"not run again: {why_outdated(place)}")
+            verdicts = [(check, skipped) for check in asset.checks]
+        else:
+            verdicts = run_checks(place, manifest, project)
+    if not (reused or uses_cluster(project)):
+        store_measurement(place, project, manifest, meter, time.monotonic() - start)
     timing = {} if reused else {SECONDS: round(time.monotonic() - start, 2)}
     metadata = {REUSED: reused, **timing, **_describe_provenance(asset, place, project)}
     passed = all(verdict.passed for check, verdict in verdicts if check.blocks)

@@ -7,12 +7,15 @@ command in a subprocess, so that its caller neither imports torch nor initialise
 from __future__ import annotations
 
 import os
+import platform
 import re
 import socket
 import subprocess
 import sys
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from functools import cache
+from pathlib import Path
 from typing import Any, TypeVar
 
 from pydantic import BaseModel, TypeAdapter
@@ -86,6 +89,19 @@ def local_gpus() -> list[Gpu]:
         what = f"its GPUs cannot be listed ({said.rpartition(chr(10))[2]})"
         raise UserError(what, socket.gethostname(), "Check the driver with nvidia-smi") from error
     return _GPUS.validate_json(done.stdout.splitlines()[-1])
+
+
+@cache
+def describe_hardware() -> str:
+    """Return the names of this machine's processor and GPUs, which decide whether a timing applies to it.
+
+    Raises:
+        UserError: the GPUs cannot be listed.
+    """
+    names = [platform.processor() or platform.machine()]
+    with suppress(OSError):  # Only Linux has this file.
+        names = re.findall(r"(?m)^model name\s*: (.+)", Path("/proc/cpuinfo").read_text())[:1] or names
+    return ", ".join([*names, *sorted({gpu.name for gpu in local_gpus()})])
 
 
 def count_cores() -> int:

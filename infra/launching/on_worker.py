@@ -6,12 +6,13 @@ import io
 from typing import Any
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, load_job
 from nextscale.infra.launching.launch import InProcessLauncher
 from nextscale.infra.launching.local_ray import ensure_ray
 from nextscale.infra.launching.messages import MessageReporter, deliver
 from nextscale.infra.outputs.manifest import Manifest, read_manifest
 from nextscale.infra.reporter import Reporter
+from nextscale.infra.system.metering import Meter, get_meter, metering
 from nextscale.infra.system.turns import raise_if_canceled, waiting
 
 
@@ -34,7 +35,7 @@ def run_on_worker(job: str, spec: JobSpec[Any], report: Reporter) -> Manifest:
             ray.cancel(task)
             raise
     try:
-        messages: str = ray.get(task)
+        messages, remote = ray.get(task)
     except (
         ray.exceptions.WorkerCrashedError,
         ray.exceptions.OutOfMemoryError,
@@ -42,15 +43,20 @@ def run_on_worker(job: str, spec: JobSpec[Any], report: Reporter) -> Manifest:
     ) as error:
         fix = "If memory ran out, lower NEXTSCALE_MAX_RUNS; then run again"
         raise UserError(f"workers died on {spec.asset} [{spec.partition}]", "Ray", fix) from error
+    meter = get_meter()
+    meter.driver_seconds += remote.driver_seconds + remote.worker_seconds
+    meter.is_partial |= remote.is_partial
     for line in messages.splitlines():
         deliver(line, report)
     return read_manifest(spec.output)
 
 
-def _run(job: str, spec: JobSpec[Any]) -> str:
+def _run(job: str, spec: JobSpec[Any]) -> tuple[str, Meter]:
     report = MessageReporter(messages := io.StringIO())
-    try:
-        InProcessLauncher().run(job, spec, report)
-    except UserError as error:
-        report.error(error)
-    return messages.getvalue()
+    load_job(job)  # The import is no part of the job's time.
+    with metering() as meter:
+        try:
+            InProcessLauncher().run(job, spec, report)
+        except UserError as error:
+            report.error(error)
+    return messages.getvalue(), meter

@@ -19,6 +19,7 @@ import inspect
 import math
 import os
 import threading
+import time
 import traceback
 from collections import Counter, deque
 from collections.abc import Callable, Generator, Mapping, Sequence
@@ -43,6 +44,7 @@ from nextscale.infra.launching.worker_pool import Demand, Lease, Shape, WorkerPo
 from nextscale.infra.outputs.manifest import Output, Receipt
 from nextscale.infra.preflight import require_version
 from nextscale.infra.reporter import Reporter
+from nextscale.infra.system.metering import UnitTime, get_meter, read_core_seconds
 from nextscale.infra.system.turns import raise_if_canceled, waiting
 from nextscale.jobs.common.runtime.loaded_models import switch_stage
 from nextscale.jobs.common.runtime.single_worker import LoneWorker, WorkerDiedError
@@ -79,13 +81,14 @@ class Unit(Generic[P]):
 
 @dataclass(frozen=True)
 class _Success:
-    """A finished unit's receipt, and the number of records whose earlier results the unit reused.
+    """A finished unit's receipt, its time, and the number of records whose earlier results it reused.
 
-    The receipt does not hold that number, because its bytes must not depend on the home's history.
+    The receipt holds neither, because its bytes must not depend on the machine or on the home's history.
     """
 
     receipt: Receipt
     reused: int
+    took: UnitTime
 
 
 @dataclass(frozen=True)
@@ -142,7 +145,7 @@ def run_units(
     output = Output(output.uri)  # It is sent with every task, and a subclass may hold much more.
     receipts = output.receipts()
     pending = [unit for unit in units if unit.name not in receipts]
-    total, reused = sum(unit.size for unit in units), 0
+    total, reused, times = sum(unit.size for unit in units), 0, []
     with (
         JobCounter(output.uri, {unit.name: unit.size for unit in pending}, total, report, noun) as counter,
         # The generator is closed explicitly, because a traceback would keep a failed run's workers alive.
@@ -155,7 +158,11 @@ def run_units(
                 raise RuntimeError(f"unit {unit.name} failed in a worker\n{outcome.trace}")
             receipts[unit.name] = outcome.receipt
             reused += outcome.reused
+            times.append(outcome.took)
             counter.finish_unit(unit.name)
+    meter = get_meter()
+    meter.add_units(times)
+    meter.is_partial |= bool(reused) or len(pending) < len(units)
     if reused:
         report.log(f"reused the earlier results of {reused:,} unchanged record{'s' * (reused > 1)}")
     return [receipts[unit.name] for unit in units]
@@ -362,11 +369,22 @@ def _do(unit: Unit[Any], output: Output, work: Callable[[Unit[Any]], Receipt]) -
     """
     try:
         require_version()
+        start, used = time.monotonic(), read_core_seconds()
         with tracking_unit(output.uri, unit.name, unit.size) as running:
-            return _Success(output.finish_unit(work(unit)), running.reused)
+            receipt = output.finish_unit(work(unit))
+            gpu_seconds = _count_reserved_gpus() * (time.monotonic() - start)
+            took = UnitTime(os.getpid(), read_core_seconds() - used, gpu_seconds, unit.size)
+            return _Success(receipt, running.reused, took)
     except Exception as error:
         explained = find_full_disk(error, output.uri) or error
         return explained if isinstance(explained, UserError) else _Failure(traceback.format_exc())
+
+
+def _count_reserved_gpus() -> float:
+    """Return the number of GPUs that this worker has reserved, which may be a fraction."""
+    if not ray.is_initialized() or (context := ray.get_runtime_context()).worker.mode != ray.WORKER_MODE:
+        return 0
+    return float(context.get_assigned_resources().get("GPU", 0))
 
 
 def _do_alone(
