@@ -22,8 +22,9 @@ from nextscale.assets.tokenize.tokens import TOKENIZER, tokens_read
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import parse_id
 from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.recipe.stage_packs import find_rebalancing, have_equal_packs
 from nextscale.jobs.curate.scores.settings import score_key
-from nextscale.jobs.pack.settings import _COMPOSED, LEFT_OUT, USAGE, PackSettings, Rebalancing
+from nextscale.jobs.pack.settings import _COMPOSED, LEFT_OUT, USAGE, PackSettings
 
 PACKS, HELD_OUT = "data/packs-", "data/held-out-"
 """The path prefixes of the files with training packs, and of the files with held-out (validation) packs."""
@@ -53,7 +54,8 @@ def assets(recipe: Recipe, stage: str, tokens: Sequence[JobAsset]) -> list[JobAs
     }
     composed = [_COMPOSED] if "tokens/in_context" in mixed else []
     names, leaves_out = list(recipe.stages), recipe.stages[stage].packing.min_held_out > 0
-    earlier = [f"packs/{name}" for name in names[: names.index(stage)][-1:] if leaves_out]
+    needs_earlier = leaves_out or _find_equal_packs(recipe, stage)
+    earlier = [f"packs/{name}" for name in names[: names.index(stage)][-1:] if needs_earlier]
     return [
         JobAsset(
             key=f"packs/{stage}",
@@ -81,11 +83,7 @@ def assets(recipe: Recipe, stage: str, tokens: Sequence[JobAsset]) -> list[JobAs
 
 
 def _settings(recipe: Recipe, stage: str) -> PackSettings:
-    section, rebalancing = recipe.packed_stages[stage], None
-    if section.readings:
-        replayed = tuple(name for name in section.mixture if name not in recipe.stages[stage].mixture)
-        limits = section.readings.limit_oversampling(recipe.stages[stage].portions)
-        rebalancing = Rebalancing(max_oversampling=limits, fixed=replayed)
+    section = recipe.packed_stages[stage]
     return PackSettings(
         stage_name=stage,
         mixture=section.mixture,
@@ -95,8 +93,18 @@ def _settings(recipe: Recipe, stage: str) -> PackSettings:
         model=recipe.model,
         packs_per_step=section.packs_per_step,
         forgotten=tuple(sorted(map(parse_id, recipe.forgotten))),
-        rebalancing=rebalancing,
+        rebalancing=find_rebalancing(recipe, stage),
+        same_as=_find_equal_packs(recipe, stage),
     )
+
+
+def _find_equal_packs(recipe: Recipe, stage: str) -> str | None:
+    """Return the key of the previous stage's packs, if a stage with `packing.compact` would repeat them."""
+    names = list(recipe.stages)
+    previous = names[: names.index(stage)][-1:]
+    if previous and recipe.stages[stage].packing.compact and have_equal_packs(recipe, previous[0], stage):
+        return f"packs/{previous[0]}"
+    return None
 
 
 def _batches(

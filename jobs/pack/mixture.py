@@ -8,6 +8,7 @@ documents are used once more.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
@@ -84,11 +85,19 @@ def choose_tokens(
     return wanted_tokens(available, weights, repeats)
 
 
+def cap_tokens(wanted: Mapping[str, float], packing: Packing) -> dict[str, float]:
+    """Scale the tokens to pack from each portion down to what `packing.max_packs` full packs hold."""
+    room = (packing.max_packs or math.inf) * packing.max_tokens * packing.fill
+    scale = min(1, room / sum(wanted.values()))
+    return {name: tokens * scale for name, tokens in wanted.items()}
+
+
 def describe_usage(
-    available: Mapping[str, int],
+    available: Mapping[str, float],
     wanted: Mapping[str, float],
     mixture: Mapping[str, float],
     rebalancing: Rebalancing,
+    is_capped: bool = False,
 ) -> Usage:
     """Summarise how packs with the `wanted` tokens of each portion use the `available` ones."""
     shares = {name: tokens / sum(wanted.values()) for name, tokens in wanted.items()}
@@ -100,6 +109,7 @@ def describe_usage(
         limited=[name for name in own if gains[name] < 0.999 * max(gains.values())],
         repeats={name: wanted[name] / available[name] for name in own},
         mean_repeats=sum(wanted[name] for name in own) / sum(available[name] for name in own),
+        is_capped=is_capped,
     )
 
 

@@ -34,6 +34,7 @@ from nextscale.jobs.pack.measure import measure
 from nextscale.jobs.pack.mixture import (
     Cut,
     available_tokens,
+    cap_tokens,
     choose_tokens,
     cost_per_token,
     describe_usage,
@@ -220,11 +221,16 @@ def _cuts(request: Request, context: Context, report: Reporter) -> tuple[tuple[C
         report.log(
             f"{scarce} is scarce: the mixture uses {used:.0%} of the tokens. Lower its weight, or set {more}"
         )
+    capped = cap_tokens(wanted, packing)
+    if is_capped := capped != wanted:
+        fraction = sum(capped.values()) / sum(wanted.values())
+        report.log(f"packing.max_packs is {packing.max_packs:,}, which holds {fraction:.1%} of the mixture")
     cuts = tuple(
-        make_cut(context, number, ranges, wanted[name])
+        make_cut(context, number, ranges, capped[name])
         for number, (name, ranges) in enumerate(tokens.items())
     )
-    return cuts, describe_usage(sums, wanted, weights, request.rebalancing) if request.rebalancing else None
+    rebalancing = request.rebalancing
+    return cuts, describe_usage(sums, capped, weights, rebalancing, is_capped) if rebalancing else None
 
 
 def _held_out_windows(share: float, scattered: Sequence[Receipt], windows: int) -> int:

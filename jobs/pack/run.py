@@ -18,7 +18,7 @@ import pyarrow as pa
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
-from nextscale.infra.job import JobSpec, commit
+from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import Manifest, Output, Receipt, read_manifest
 from nextscale.infra.reporter import Reporter
@@ -62,6 +62,8 @@ def run(spec: JobSpec[PackSettings], report: Reporter) -> Manifest:
             from different tokenizers.
     """
     output = Output(spec.output)
+    if spec.settings.same_as:
+        return _link_packs(spec, only_input(spec, spec.settings.same_as), report)
     try:
         whole = output.receipts().get(_ALL) or output.finish_unit(_pack(spec, output, report))
     except UserError:
@@ -71,6 +73,19 @@ def run(spec: JobSpec[PackSettings], report: Reporter) -> Manifest:
         whole = found
     storage.tidy(storage.join(output.uri, WORK))
     return commit(spec, whole.files, whole.counts, whole.metadata)
+
+
+def _link_packs(spec: JobSpec[PackSettings], folder: str, report: Reporter) -> Manifest:
+    """Give an output the files and charts of equal packs. Only a store without hard links copies them."""
+    manifest = read_manifest(folder)
+    charts = [f"pictures/{one.uri.rpartition('/')[2]}" for one in storage.list_files(f"{folder}/pictures")]
+    storage._concurrently(
+        lambda path: storage.copy(storage.join(folder, path), storage.join(spec.output, path)),
+        [*(one.path for one in manifest.files), *charts],
+        folder,
+    )
+    report.log(f"these packs are the same as {spec.settings.same_as}, whose files they share")
+    return commit(spec, manifest.files, manifest.counts, manifest.metadata)
 
 
 def make_request(
@@ -156,7 +171,8 @@ def _pack(spec: JobSpec[PackSettings], output: Output, report: Reporter) -> Rece
     steps, context = Steps(output, report, spec.resources), plan.context
     size = bucket_packs(plan.limits.tokens * read_provenance(schema).get("views", {}).get("count", 1))
     buckets = -(-(plan.packs + plan.held_out_packs) // size)
-    moving = partial(split, context=context, bucket_packs=size, buckets=buckets)
+    divides = request.packing.compact
+    moving = partial(split, context=context, bucket_packs=size, buckets=buckets, divides_views=divides)
     steps.do("split", list(enumerate(plan.groups)), moving)
     shuffle = plan_shuffle(output, context.splits, buckets)
     if tasks := shuffle.list_tasks():

@@ -99,6 +99,18 @@ class Packing(Section):
     """
     repeat_scarce: bool = False
     """Whether to repeat scarce subsets as often as needed to pack every document, instead of `repeats`."""
+    max_packs: int | None = Field(default=None, ge=1, exclude_if=is_none)
+    """The approximate number of training packs after which the remaining documents are left out.
+
+    The mixture keeps its proportions. A fit sets this to the number of packs that the stage can read, so
+    raise it if you train for longer. Null: no limit.
+    """
+    compact: bool = Field(default=False, exclude_if=not_)
+    """Whether to store each view of an image only once.
+
+    The copies of a repeated document then divide its `tokens.views` among them. A stage whose packs would
+    equal those of the previous stage gets hard links to that stage's files.
+    """
     min_balance: float = Field(default=0.8, ge=0, le=1)
     """The minimum load balance, below which a check fails.
 
@@ -126,6 +138,8 @@ class Usage(Section):
     """How often the packs hold the average record of each portion that is not fixed."""
     mean_repeats: float
     """The mean of `repeats`, weighted by each portion's tokens."""
+    is_capped: bool = Field(default=False, exclude_if=not_)
+    """Whether `packing.max_packs` has left tokens out."""
 
 
 class PackSettings(Section):
@@ -152,3 +166,5 @@ class PackSettings(Section):
     """The sample ids that were taken down with `nextscale forget`, which no pack may contain."""
     rebalancing: Rebalancing | None = Field(default=None, exclude_if=is_none)
     """The limit on each portion's share, if the stage has `readings`."""
+    same_as: str | None = Field(default=None, exclude_if=is_none)
+    """The key of the previous stage's packs, if `packing.compact` lets this stage use their files."""

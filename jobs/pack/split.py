@@ -30,6 +30,7 @@ from nextscale.jobs.pack.inputs import TokenFile, group
 from nextscale.jobs.pack.records import PLACE, Ints, Records, join
 from nextscale.jobs.pack.sorting import order_of
 from nextscale.jobs.pack.steps import Context, receipt
+from nextscale.jobs.pack.view_shares import take_copies
 
 UNIT_BYTES = 128 << 20
 """The maximum stored size, in bytes, of the token files that one work unit splits.
@@ -56,19 +57,23 @@ MOVED_SCHEMA = pa.schema(
 
 
 def split(
-    unit: Unit[tuple[int, tuple[TokenFile, ...]]], context: Context, bucket_packs: int, buckets: int
+    unit: Unit[tuple[int, tuple[TokenFile, ...]]],
+    context: Context,
+    bucket_packs: int,
+    buckets: int,
+    divides_views: bool = False,
 ) -> Receipt:
     """Write the rows of one group of token files to an intermediate file, grouped by their destination.
 
     The file has one chunk per bucket, a range of `bucket_packs` consecutive packs. A row is written once for
-    each of its packed copies.
+    each of its packed copies. With `divides_views`, these copies divide the document's views among them.
     """
     number, files = unit.payload
     places = _places(context, number)
     bucket = places["pack"] // bucket_packs
     places = places[order_of(bucket, buckets)]
     sizes = np.bincount(bucket, minlength=buckets).tolist()
-    publish_chunks(context.output, unit.name, _chunks(files, places, sizes, context.dialogue))
+    publish_chunks(context.output, unit.name, _chunks(files, places, sizes, context.dialogue, divides_views))
     return receipt(unit.name)
 
 
@@ -110,7 +115,11 @@ def _places(context: Context, number: int) -> Records:
 
 
 def _chunks(
-    files: Sequence[TokenFile], places: Records, sizes: Sequence[int], dialogue: str | None
+    files: Sequence[TokenFile],
+    places: Records,
+    sizes: Sequence[int],
+    dialogue: str | None,
+    divides_views: bool,
 ) -> list[bytes]:
     """Serialise the token file rows that `places` lists into one chunk per bucket (a range of packs).
 
@@ -121,11 +130,16 @@ def _chunks(
         return [b""] * len(sizes)
     needed = set(np.unique(places["file"]).tolist())
     table, starts = _read([file for file in files if file.number in needed], dialogue is not None)
+    rows = starts[places["file"]] + places["row"]
+    copies = np.bincount(rows, minlength=len(table))
     chunks: list[bytes] = []
     done = 0
     for part in group(sizes, int, len(table)):
         end = done + sum(part)
-        chunks += _encode(_take(table, starts, places[done:end], dialogue), part)
+        own, repeats = rows[done:end], places["repeat"][done:end]
+        taken = take_copies(table, own, repeats, copies) if divides_views else table.take(own)
+        chunks += _encode(_add_places(taken, places[done:end], dialogue), part)
+        del taken  # The next part must not be in memory beside this one.
         done = end
     return chunks
 
@@ -168,13 +182,12 @@ def _as_dialogues(table: pa.Table, text_tokenizer: str) -> pa.Table:
     return pa.Table.from_pylist(rows, schema=DOCUMENT_SCHEMA)
 
 
-def _take(table: pa.Table, starts: Ints, places: Records, dialogue: str | None) -> pa.RecordBatch:
-    """Return the document rows that `places` lists, in order, with their pack and position as columns.
+def _add_places(rows: pa.Table, places: Records, dialogue: str | None) -> pa.RecordBatch:
+    """Return document rows with the pack and the position that `places` gives each as columns.
 
     The result has `MOVED_SCHEMA`. If `dialogue` names a text tokenizer, its chat template is applied to the
     documents.
     """
-    rows = table.take(pa.array(starts[places["file"]] + places["row"]))
     if dialogue:
         rows = _as_dialogues(rows, dialogue)
     extra = (pa.array(places[name]) for name in ("repeat", "pack", "place"))

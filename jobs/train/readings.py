@@ -57,7 +57,13 @@ def report_readings(name: str, stage: Stage, packs: Mapping[str, Any]) -> Readin
     # On very little data, the recipe's own `min_steps` asks for more readings, which is no surprise.
     slack = max(1.0, readings.min_steps / wanted) * _ROUNDING
     overfitted = {family: one for family, one in times.items() if one > slack * readings.get_limit(family)}
-    return ReadingReport(steps, times, lines, list(_warn(name, stage, readings, overfitted)))
+    warnings = list(_warn(name, stage, readings, overfitted))
+    if usage.is_capped and epochs > _ROUNDING:
+        warnings.append(
+            f"{name} reads its packs {_format(epochs)} times, although stages.{name}.packing.max_packs "
+            f"has left data out. To pack all of it: --set stages.{name}.packing.max_packs=null"
+        )
+    return ReadingReport(steps, times, lines, warnings)
 
 
 def _describe_bound(key: str, steps: int, wanted: int) -> str:

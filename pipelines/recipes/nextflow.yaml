@@ -90,6 +90,7 @@ stages:
       held_out: 0.1
       min_held_out: 4  # a family that cannot spare any document is left out, and the others go on
       repeat_scarce: true
+      compact: true
       min_balance: 0
   pretrain_small: &stage   # trains the language model too (3.2.3)
     level: small
@@ -287,3 +288,11 @@ fit:
         stages.continued.workers: $gpus
         stages.sft.workers: $gpus
         reinforcement.workers: $gpus
+    readings:          # store no more views and packs than the stages read
+      values:
+        tokens.views.count: $readings
+        stages.alignment.packing.max_packs: $readings
+        stages.pretrain_small.packing.max_packs: $readings
+        stages.pretrain_large.packing.max_packs: $readings
+        stages.continued.packing.max_packs: $readings
+        stages.sft.packing.max_packs: $readings

@@ -129,3 +129,7 @@ fit:
       when: {cpu_bf16: true}
       assumes: [launcher]
       values: {inference.precision: bf16, stages.pretrain.cpu_precision: bf16}
+    readings:           # store no more views and packs than the stages read
+      values:
+        tokens.views.count: $readings
+        stages.pretrain.packing.max_packs: $readings

@@ -90,6 +90,7 @@ stages:                # on Ray Train, with DeepSpeed
       held_out: 0.1
       min_held_out: 4  # a family that cannot spare any document is left out, and the others go on
       repeat_scarce: true
+      compact: true
       min_balance: 0
   pretrain_large:
     level: large
@@ -235,3 +236,8 @@ fit:
       when: {raft_unavailable: true}
       assumes: [curation.video.flow]
       values: {curation.video.flow: {kind: dis}}
+    readings:          # store no more views and packs than the stages read
+      values:
+        tokens.views.count: $readings
+        stages.pretrain_small.packing.max_packs: $readings
+        stages.pretrain_large.packing.max_packs: $readings

@@ -6,6 +6,7 @@ no `fit`.
 
 from __future__ import annotations
 
+import re
 from typing import Annotated, Any, Literal, Self
 
 from pydantic import BeforeValidator, Field, JsonValue, model_validator
@@ -21,12 +22,18 @@ THREADS = "$threads"
 GPUS = "$gpus"
 """A rule's placeholder for the number of GPUs of all machines together."""
 
+READINGS = "$readings"
+"""A rule's placeholder for the `tokens.views.count` or `packing.max_packs` that the stages' readings need."""
+
+_FOLLOWS_READINGS = r"tokens\.views\.count|stages\.[^.]+\.packing\.max_packs"
 
 Side = Annotated[int, Field(ge=1, le=2**14)]
 
 
 def _parse_settings(settings: Any) -> Any:
     for key in map(str, settings if isinstance(settings, dict) else ()):
+        if settings.get(key) == READINGS and not re.fullmatch(_FOLLOWS_READINGS, key):
+            raise ValueError(f"{READINGS} is only for tokens.views.count and stages.NAME.packing.max_packs")
         if not all(key.split(".")):
             raise ValueError(f"{key!r} is not of the form key.subkey")
         if key.partition(".")[0] in ("fit", "format"):
@@ -75,7 +82,8 @@ class FitRule(Section):
 
     `$threads` stands for the number of cores, up to four, and `$gpus` for the number of GPUs. If `$gpus` is
     the `workers` of a stage, of `tokenizer` or of `reinforcement`, the fit also splits that training's batch
-    among the GPUs.
+    among the GPUs. `$readings` lowers `tokens.views.count` to the number of times that an image is read, or
+    sets a stage's `packing.max_packs` to the number of packs that are read.
     """
     mixture: dict[Family, Annotated[float, Field(gt=0)]] = Field(default={})
     """The mixture weights by family, which override the weights in `fit.mixture` while the rule applies."""

@@ -125,7 +125,9 @@ def describe_fit(draft: Draft, recipe: Recipe) -> str:
     options = f"--fit {', '.join(map(str, section.pixels))}, auto or off"
     note = "\n".join([*describe_choice(draft), f"fit: {size}; {fit.reason}. To change it: {options}"])
     note += _describe_growth(draft, fit) + ("" if section.needs else _describe_base(draft, fit))
-    fitted = {key for values in fit.parts.values() for key in values}
+    fitted = {key: one for values in fit.parts.values() for key, one in values.items()}
+    if (views := recipe.tokens.views) and fitted.get(key := "tokens.views.count") == views.count:
+        note += f"\nfit: {views.count} views of each image, one per reading. To change it: --set {key}=NUMBER"
     if keys := [key for key in recipe.list_bf16_keys() if key in fitted and cpu_has_bf16()]:
         note += f"\nfit: bf16, since the CPU has instructions for it. To change it: {advise_fp32(keys)}"
     without_raft = [

@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import replace
-from functools import cache
+from functools import cache, partial
 from typing import Any
 
 from nextscale.assets.home.history.fit import Fit
@@ -12,14 +12,23 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.families import BASE_FAMILY, TEXT_ONLY, Family
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.batch_split import split_batch
-from nextscale.jobs.common.recipe.fit_section import GPUS, THREADS, FitConditions, FitRule, FitSection
+from nextscale.jobs.common.recipe.fit_section import (
+    GPUS,
+    READINGS,
+    THREADS,
+    FitConditions,
+    FitRule,
+    FitSection,
+)
 from nextscale.jobs.common.recipe.merge import flatten
+from nextscale.jobs.plan.estimate.settings import Records
 from nextscale.pipelines.workspace.recipes.fit_machines import (
     Machines,
     find_machines,
     find_raft_url,
     lacks_raft,
 )
+from nextscale.pipelines.workspace.recipes.fit_readings import fill_in_readings
 from nextscale.pipelines.workspace.recipes.recipe_draft import Draft
 
 _MAX_TOO_SMALL_FRACTION = 0.2
@@ -54,12 +63,13 @@ def choose_fit(
     recipe = resolve_provisionally(draft)
     machines = find_machines(recipe, has_gpu, gpus)
     pixels, reason = _size(recipe, section, machines) if asked == "auto" else (int(asked), _ASKED)
-    count, records, parts = cache(lambda: count_images(recipe)), cache(lambda: count_records(recipe)), {}
+    survey, parts = cache(partial(_survey_source, recipe)), {}
+    images, records = partial(survey, BASE_FAMILY), partial(_count_records, recipe, survey)
     for name, rule in section.rules.items():
         when = rule.when
         if not _suits_machines(when, pixels, machines):
             continue
-        if (when.min_images and count() < when.min_images) or (
+        if (when.min_images and images().count < when.min_images) or (
             when.min_records and records() < when.min_records
         ):
             continue
@@ -69,10 +79,15 @@ def choose_fit(
             continue
         if when.model and not _is_available(when.model, downloads):
             reason += f"; {when.model} cannot be downloaded, so the rule `{name}` is left out"
-        elif (values := _fill_in_threads(rule, machines)) or not rule.values:
+        elif (
+            (values := _fill_in_threads(rule, machines))
+            or not rule.values
+            or READINGS in rule.values.values()
+        ):
             parts[name] = values
     fit = Fit(pixels=pixels, reason=reason, parts=parts, on_cluster=machines.is_cluster, gpus=machines.gpus)
-    return replace(draft.with_fit(_fill_in_gpus(draft, fit)), fit_problem=machines.problem)
+    fit = fill_in_readings(draft, _fill_in_gpus(draft, fit), images)
+    return replace(draft.with_fit(fit), fit_problem=machines.problem)
 
 
 def find_kept_fit(draft: Draft, asked: str | None) -> Fit | None:
@@ -138,9 +153,14 @@ def _suits_machines(when: FitConditions, pixels: int | None, machines: Machines)
 
 
 def _fill_in_threads(rule: FitRule, machines: Machines) -> dict[str, Any]:
-    """Return a rule's values with a number for `$threads`. If no GPU is known, `$gpus` is left out."""
+    """Return a rule's values with a number for `$threads`, and without `$readings`, which is filled in last.
+
+    If no GPU is known, `$gpus` is left out.
+    """
     threads = min(machines.cores, _MAX_THREADS)
-    values = {key: one for key, one in rule.values.items() if machines.gpus or one != GPUS}
+    values = {
+        key: one for key, one in rule.values.items() if one != READINGS and (machines.gpus or one != GPUS)
+    }
     return {key: threads if one == THREADS else one for key, one in values.items()}
 
 
@@ -220,22 +240,27 @@ def _sides(recipe: Recipe) -> Sequence[int]:
 
 def count_images(recipe: Recipe) -> float:
     """Estimate the number of images in a recipe's `t2i` source. Return 0 if it is unknown."""
-    return _count_source(recipe, BASE_FAMILY) if recipe.sources.t2i else 0
+    return _survey_source(recipe, BASE_FAMILY).count
 
 
 def count_records(recipe: Recipe) -> float:
     """Estimate the number of records in a recipe's sources with images or videos, as far as it is known."""
+    return _count_records(recipe, partial(_survey_source, recipe))
+
+
+def _count_records(recipe: Recipe, survey: Callable[[Family], Records]) -> float:
     own = [name for name in recipe.sources.given() if getattr(recipe.sources, name) != BASE_FAMILY]
-    return sum(_count_source(recipe, family) for family in own if family not in TEXT_ONLY)
+    return sum(survey(family).count for family in own if family not in TEXT_ONLY)
 
 
-def _count_source(recipe: Recipe, family: Family) -> float:
+def _survey_source(recipe: Recipe, family: Family) -> Records:
+    """Estimate the size of a source. A source that is not set, or cannot be read, has no records."""
     from nextscale.jobs.plan.estimate.sources import survey
 
     try:
-        return survey(recipe, family).count
+        return survey(recipe, family) if family in recipe.sources.given() else Records(count=0)
     except UserError:
-        return 0
+        return Records(count=0)
 
 
 def _least_side(pixels: int) -> int:

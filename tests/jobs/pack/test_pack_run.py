@@ -88,6 +88,24 @@ def pack(tokenizer: str) -> Pack:
     return do
 
 
+def test_max_packs_limits_the_packs_and_keeps_the_mixture(pack, write_tokens, tmp_path):
+    folders = [write_tokens("a", [range(600)]), write_tokens("a", [range(1000, 1600)], "edit")]
+    same = {"mixture": {"t2i": 3, "edit": 1}, "rebalancing": Rebalancing(max_oversampling=None), "fill": 1}
+    whole, roomy, capped = (
+        pack(folders, tmp_path / str(limit), max_packs=limit, **same) for limit in (None, 10_000, 40)
+    )
+    assert (roomy.hash, roomy.metadata) == (whole.hash, whole.metadata)
+    assert 40 <= capped.metadata["packs"] <= 44 < whole.metadata["packs"] / 3
+    assert capped.metadata["usage"]["is_capped"]
+    assert (
+        capped.counts.total
+        == whole.counts.total
+        == capped.counts.kept + capped.counts.rejected["over_mixture"]
+    )
+    documents = [one for number in range(40) for one in PackReader([str(tmp_path / "40")])[number]]
+    assert sum(one.family == "t2i" for one in documents) / len(documents) == pytest.approx(0.75, abs=0.05)
+
+
 @pytest.fixture(autouse=True)
 def _no_pictures(monkeypatch: pytest.MonkeyPatch) -> None:
     """Drawing takes longer than packing a few documents; tests of pictures draw."""

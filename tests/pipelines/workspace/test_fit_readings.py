@@ -1,0 +1,69 @@
+"""A new home stores only the views and packs that its stages read."""
+
+import pytest
+
+from nextscale.assets.graph import job_assets
+from nextscale.infra.errors import UserError
+from nextscale.jobs.train.readings import report_readings
+from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
+
+
+@pytest.fixture
+def fit(tmp_path):
+    def load(count, *more, recipe="unified-scratch", gpus=8):
+        settings = [f"sources.t2i.uri={tmp_path}", f"expected.t2i.count={count}", *more]
+        return draft_with_fit(str(tmp_path / "home"), recipe, settings, has_gpu=bool(gpus), gpus=gpus)
+
+    return load
+
+
+def list_limits(recipe):
+    return [stage.packing.max_packs for stage in recipe.stages.values()]
+
+
+def find_same_as(recipe):
+    return [one.settings(recipe, None).same_as for one in job_assets(recipe) if one.group == "packing"]
+
+
+def test_two_million_photos_get_five_views_and_a_few_keep_all(fit):
+    many, few = fit(2e6), fit(2e4)
+    assert (many.recipe.tokens.views.count, list_limits(many.recipe)) == (5, [200_000, 800_000])
+    assert "fit: 5 views of each image" in many.fit_note
+    assert (few.recipe.tokens.views.count, "views" in few.fit_note) == (18, False)
+    assert fit(1e8).recipe.tokens.views.count == 2
+
+
+def test_the_values_follow_the_users_settings_but_not_a_short_trial(fit):
+    longer = fit(
+        2e6, "stages.pretrain_large.readings.max_steps=200000", "stages.pretrain_small.steps=5"
+    ).recipe
+    assert (longer.tokens.views.count, list_limits(longer)) == (10, [200_000, 1_600_000])
+    unlimited = fit(
+        2e6, "stages.pretrain_large.readings.max_steps=null", "stages.pretrain_small.epochs=1"
+    ).recipe
+    assert (unlimited.tokens.views.count, list_limits(unlimited)) == (18, [None, None])
+    assert fit(2e6, "tokens.views=null").recipe.tokens.views is None
+    assert fit(2e6, "tokens.views.count=7").recipe.tokens.views.count == 7
+
+
+def test_stages_with_equal_packs_share_them_and_have_room_for_both(fit):
+    recipe = fit(300, recipe="unified-continue", gpus=0).recipe
+    assert (list_limits(recipe), find_same_as(recipe)) == ([460, 460], [None, "packs/pretrain_small"])
+    for change in ("dialogue=true", "packing.fill=0.9", "packing.compact=false", "mixture.t2i=0.1"):
+        other = fit(300, f"stages.pretrain_large.{change}", recipe="unified-continue", gpus=0).recipe
+        assert (list_limits(other), find_same_as(other)) == ([60, 400], [None, None])
+
+
+@pytest.mark.parametrize(
+    ("is_capped", "packs", "warns"), [(True, 100, True), (True, 400, False), (False, 100, False)]
+)
+def test_a_training_that_outgrows_its_limited_packs_warns(fit, is_capped, packs, warns):
+    stage = fit(300, "stages.pretrain_large.steps=200", gpus=0).recipe.stages["pretrain_large"]
+    usage = {"shares": {"t2i": 1}, "limited": [], "repeats": {"t2i": 0.5}, "mean_repeats": 0.5}
+    metadata = {"packs": packs, "tokens": 1, "usage": usage | {"is_capped": is_capped}}
+    assert any("max_packs=null" in line for line in report_readings("x", stage, metadata).warnings) == warns
+
+
+def test_the_placeholder_is_refused_for_other_keys(fit):
+    with pytest.raises(UserError, match=r"\$readings is only for"):
+        fit(300, "fit.rules.own.values={seed: $readings}")
