@@ -87,6 +87,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "jobs.common.models.finetune_defaults",
         "jobs.common.models.resolve",
         "jobs.common.recipe",
+        "jobs.plan.estimate.rates",
         "jobs.ingest.sources.listings.changes",
         "jobs.ingest.sources.discover",
         "jobs.ingest.sources.places",

@@ -242,6 +242,7 @@ def _materialize(
         _await_earlier_drops(asset.key, partition, project, records.drops(), context)
         start, place = time.monotonic(), prepare()
     with metering() as meter:
+        meter.is_partial = not place.manifest and bool(storage.list_folders(place.folder))
         manifest, reused = (
             (place.manifest, True) if place.manifest else _build_output(place, project, context)
         )

@@ -6,6 +6,7 @@ the memory of the machine on which the jobs plan their units and collect their r
 
 from __future__ import annotations
 
+import math
 import os
 
 from nextscale.assets.home.locate import Place
@@ -78,20 +79,27 @@ def count_run_slots(project: Project) -> int:
     elif uses_cluster(project):
         ensure_ray()
         limits = [2 * capacity("CPU"), read_memory_gib() / _GIB_PER_THREAD]
-    elif (pairs := count_cores() // 2) > 1:
-        limits = [pairs, read_memory_gib() / _GIB_PER_LOCAL_RUN]
     else:
-        return 1
+        cores = count_cores()
+        return count_local_slots(cores, read_memory_gib()) if cores // 2 > 1 else 1
     return max(1, int(min(MAX_RUNS, *limits)))
 
 
-def decides_on_worker(place: Place, project: Project) -> bool:
-    """Return whether a job that filters a drop moves from this process to one of the cluster's workers.
+def count_local_slots(cores: int, memory_gib: float = math.inf) -> int:
+    """Return the default number of runs at a time on one machine: one per two cores, if memory allows."""
+    return max(1, int(min(MAX_RUNS, cores // 2, memory_gib / _GIB_PER_LOCAL_RUN)))
 
-    The runs of one process take turns, so they would filter one drop at a time.
+
+def decides_on_worker(place: Place, project: Project) -> bool:
+    """Return whether a job that filters a drop moves from this process to one of Ray's workers.
+
+    The runs of one process take turns, so a cluster or a large machine would filter one drop at a time.
     """
     asset = place.asset
-    if not (asset.only_decides and place.partition and uses_cluster(project)):
+    if not (asset.only_decides and place.partition):
+        return False
+    has_other_drops = len(project.find_listings(asset.family)) > 1
+    if not (uses_cluster(project) or (has_other_drops and is_concurrent(project))):
         return False
     # The index of earlier drops is on this machine's disk, and a Ray job has its own process.
     if asset.earlier_drops or project.recipe.launcher != "in_process":

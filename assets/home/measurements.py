@@ -121,5 +121,5 @@ def _read_mean_kilobytes(folder: str) -> float | None:
         parquet = pq.ParquetFile(stream)
         if "bytes" not in parquet.schema_arrow.names:
             return None
-        mean = pc.mean(parquet.read(["bytes"])["bytes"]).as_py()
+        mean: float | None = pc.mean(parquet.read(["bytes"])["bytes"]).as_py()
     return mean and mean / 1e3

@@ -61,9 +61,9 @@ def start_stand_ins(work: Path) -> Iterator[dict[str, Any]]:
         }
 
 
-def list_options(photos: Path, home: Path, count: int, stand_ins: dict[str, Any]) -> list[str]:
-    """Return the options that `nextscale plan` and `nextscale run` share, without a CPU's usual limits."""
-    settings = stand_ins | {
+def list_settings(photos: Path, count: int, networks: dict[str, Any]) -> list[str]:
+    """Return the overrides that name the photos and the networks, and lift a CPU's usual limits."""
+    settings = networks | {
         "sources.t2i.uri": str(photos),
         "curation.t2i.main_subject.max_images": None,
         "curation.t2i.main_subject.shortlist": None,
@@ -75,13 +75,18 @@ def list_options(photos: Path, home: Path, count: int, stand_ins: dict[str, Any]
     for stage, steps in _STEPS_PER_PHOTO.items():
         settings[f"stages.{stage}.readings.min_steps"] = 1
         settings[f"stages.{stage}.readings.max_steps"] = round(steps * count)
-    changes = (f"--set={key}={json.dumps(value)}" for key, value in settings.items())
-    return ["--recipe=unified-scratch", f"--home={home}", "--fit=128", *changes]
+    return [f"{key}={json.dumps(value)}" for key, value in settings.items()]
 
 
 def measure_run(options: list[str], home: Path, selection: str = SELECTION) -> dict[str, Any]:
     """Run a recipe in an empty home, and return the measurements of each asset and of the whole command."""
-    command = [Path(sys.executable).parent / "nextscale", "run", "--json", f"--select={selection}", *options]
+    command = [
+        str(Path(sys.executable).parent / "nextscale"),
+        "run",
+        "--json",
+        f"--select={selection}",
+        *options,
+    ]
     start, samples, cpu = time.time(), [], dict[psutil.Process, float]()
     with home.with_suffix(".json").open("w+") as output, psutil.Popen(command, stdout=output) as driver:
         while driver.poll() is None:

@@ -21,7 +21,7 @@ _SMALL_MEGAPIXELS = 0.2
 
 _WORDS = (
     "a small red old bright wooden flower table dog garden window beside under near the quiet street light"
-).split()
+)
 
 
 @dataclass(frozen=True)
@@ -31,11 +31,13 @@ class PhotoSet:
     count: int
     megapixels: tuple[float, float]
     has_captions: bool = False
+    quality: int = 90
+    """The JPEG quality of the mosaics."""
 
 
 def write_caption(rng: random.Random) -> str:
     """Return a sentence of 8 to 24 random words."""
-    return " ".join(rng.choices(_WORDS, k=rng.randint(8, 24))).capitalize() + "."
+    return " ".join(rng.choices(_WORDS.split(), k=rng.randint(8, 24))).capitalize() + "."
 
 
 def build_set(folder: Path, wanted: PhotoSet, small: Path, large: Path) -> None:
@@ -53,7 +55,7 @@ def build_set(folder: Path, wanted: PhotoSet, small: Path, large: Path) -> None:
         if number < len(real):
             shutil.copyfile(real[number], path)
         else:
-            _make_mosaic(pool, rng.uniform(low, high), rng).save(path, quality=90)
+            _make_mosaic(pool, rng.uniform(low, high), rng).save(path, quality=wanted.quality)
         if wanted.has_captions:
             path.with_suffix(".txt").write_text(write_caption(rng))
     _decode.cache_clear()

@@ -44,7 +44,9 @@ def run_on_worker(job: str, spec: JobSpec[Any], report: Reporter) -> Manifest:
         fix = "If memory ran out, lower NEXTSCALE_MAX_RUNS; then run again"
         raise UserError(f"workers died on {spec.asset} [{spec.partition}]", "Ray", fix) from error
     meter = get_meter()
-    meter.driver_seconds += remote.driver_seconds + remote.worker_seconds
+    meter.driver_seconds += remote.driver_seconds
+    meter.worker_seconds += remote.worker_seconds
+    meter.warm_up_seconds += remote.warm_up_seconds
     meter.is_partial |= remote.is_partial
     for line in messages.splitlines():
         deliver(line, report)

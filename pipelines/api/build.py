@@ -49,6 +49,7 @@ from nextscale.pipelines.api.result_lines import done_line
 from nextscale.pipelines.api.suggested_commands import command
 from nextscale.pipelines.api.views import View, make_view
 from nextscale.pipelines.workspace.data.correction_warnings import read_correction_warnings
+from nextscale.pipelines.workspace.disk_forecast import check_space_for_run
 from nextscale.pipelines.workspace.home import Workspace, resume
 from nextscale.pipelines.workspace.models.current import follow_recipe, hold_current_model
 from nextscale.pipelines.workspace.models.resolve import stored_models
@@ -294,6 +295,8 @@ def _build(
             workspace,
             warns=is_own and (workspace.layers is not None or any(one.group == "training" for one in chosen)),
         )
+        for line in check_space_for_run(workspace, project, pending):
+            print(printable(f"warning: {line}"), file=sys.stderr, flush=True)
         parts: Sequence[str | None] = [selection]
         if first := is_own and shared.adopts == "at_start" and first_samples(workspace, chosen, left):
             view.show_phase("estimating the time")

@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict
+from dataclasses import asdict, replace
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any
 
@@ -27,6 +27,8 @@ from nextscale.pipelines.cli.arguments.options import (
     SetOption,
 )
 from nextscale.pipelines.cli.formatting.plan_memory import hardware_for, plan_memory
+from nextscale.pipelines.workspace.disk_forecast import warn_about_space
+from nextscale.pipelines.workspace.work_estimate import describe_this_machine, fill_in_cluster
 from nextscale.pipelines.workspace.work_estimate import recipe_work as recipe_work
 
 if TYPE_CHECKING:
@@ -76,13 +78,13 @@ def plan(
         ),
     ] = None,
     runs: Annotated[
-        int,
+        int | None,
         typer.Option(
             min=1,
-            help="Number of drops (data partitions) processed at once. On a cluster, "
-            "`nextscale run` processes up to 64, or NEXTSCALE_MAX_RUNS.",
+            help="Number of drops (data partitions) processed at once. Default: as in `nextscale run`, "
+            "one for every two cores and at most 64, or NEXTSCALE_MAX_RUNS.",
         ),
-    ] = 1,
+    ] = None,
     tflops: Annotated[
         float | None,
         typer.Option(min=0.001, help="Training speed of one of your GPUs, in TFLOP/s, as you measured it."),
@@ -99,11 +101,20 @@ def plan(
             "Default: this machine's GPU, else H100."
         ),
     ] = None,
+    write_speed: Annotated[
+        float | None,
+        typer.Option(
+            min=0.001,
+            help="Speed at which the home can be written, in MB/s. "
+            "Default: 500 for a disk, and 250 per machine for a bucket.",
+        ),
+    ] = None,
 ) -> None:
     """Estimate a recipe's records, tokens, compute, memory, storage, time and cost, without running it.
 
     The command checks the pretrained models, lists the sources, reads a few records, and times the networks
-    on this machine. For assets that the home has already built, it shows the actual time beside the estimate.
+    on this machine. It names the three slowest steps, and how to shorten each. For assets that the home has
+    already built, it uses what those runs measured, and shows the actual time beside the estimate.
     To plan for data that you do not have yet, use the recipe's `expected` section. If a shipped recipe is
     given no image folder, 100,000 images are assumed.
 
@@ -135,40 +146,48 @@ def plan(
     with Console(stderr=True).status("listing the sources and timing the networks"):
         from nextscale.jobs.common.fingerprints.pins import apply_pins
         from nextscale.jobs.plan.estimate.hours import Cluster, assume_tflops, estimate
-        from nextscale.jobs.plan.estimate.rates import RATES, Rates
+        from nextscale.jobs.plan.estimate.rates import read_rates
 
         unchecked = _check_models(workspace)
-        rates = Rates.model_validate_json(RATES.read_text())
-        planned = apply_pins(workspace.home, workspace.recipe)
-        works, memory = recipe_work(planned, rates, workspace.home), None
+        rates = read_rates()
+        planned, notes = apply_pins(workspace.home, workspace.recipe), list[str]()
+        works, memory = recipe_work(workspace.recipe, rates, workspace.home, notes), None
         cpus, gpus = _resolve_cluster_size(works, cpus, gpus, least_gpus=int(named is not None))
         if gpus and any(work.step.gpus != 0 for work in works):
             memory, works = plan_memory(planned, works, hardware_for(planned, named, gpus))
         speed = tflops or assume_tflops(memory.hardware.card if memory else None)
-        cluster = Cluster(cpus, gpus, speed, cpu_price, gpu_price, runs)
+        cluster = fill_in_cluster(
+            Cluster(cpus, gpus, speed, cpu_price, gpu_price), workspace.home, runs, write_speed
+        )
         rows, took = [estimate(work, cluster, rates) for work in works], _read_actual_seconds(workspace)
+        rows = rows if tflops else _apply_measured_times(workspace, rows, works, took, cluster)
         by_run = _estimate_runs(workspace, rows, cluster, rates, memory.hardware if memory else None)
         warnings = [*unchecked, *_warnings(workspace), *(memory.warnings if memory else ()), *guesses]
     readings = {work.step.key: work.readings for work in works if work.readings}
     warnings += [line for one in readings.values() for line in one.warnings]
+    if _is_this_machine(cluster, workspace):
+        warnings += warn_about_space(
+            workspace.home, {one.asset: one.bytes for one in rows if one.asset not in took}
+        )
+    slowest = _list_slowest(rows, works)
     if as_json:
         assets = [asdict(row) | {"took_seconds": took.get(row.asset)} for row in rows]
         where = asdict(cluster) | {"tflops_assumed": tflops is None}
         total = _total(rows)
         whole = total | {"storage_monthly": total["bytes"] / 1e12 * storage_price}
         found = {"cluster": where, "assets": assets, "total": whole, "warnings": warnings}
+        found |= {"slowest": slowest, "notes": notes}
         found["readings"] = {key: {"steps": one.steps, "times": one.times} for key, one in readings.items()}
         print(json.dumps(found | {"memory": memory and memory.as_json(), "runs": by_run}))
         return
     total = _print_tables(workspace.recipe.name, cluster, rows, took, by_run, tflops is None)
     if monthly := total["bytes"] / 1e12 * storage_price:
         print(f"storage: {monthly:,.2f} more per month")
-    if runs == 1 and any(work.jobs >= 10 and 2 * work.workers <= cluster.cpus for work in works):
-        print("This is for one drop at a time. On a cluster, `nextscale run` takes up to 64: add --runs 64.")
-    _print_serial_work(rows, runs)
+    _print_slowest(slowest, total["seconds"])
+    _print_serial_work(rows, cluster.runs if any(work.jobs > 2 for work in works) else 1)
     _print_basis(rows, cluster, rates, tflops is None)
     lengths = (f"{key}: {line}" for key, one in readings.items() for line in one.lines)
-    for line in (*workspace.fit_note.splitlines(), *workspace.notes, *lengths):
+    for line in (*notes, *workspace.fit_note.splitlines(), *workspace.notes, *lengths):
         print(line)
     _print_comparison(rows, works, took, cluster)
     if memory:
@@ -262,7 +281,7 @@ def _estimate_runs(
     for run, keys in zip(runs, own_assets(runs), strict=True):
         if run.variant not in by_variant:  # The seed does not affect an estimate.
             recipe = apply_pins(workspace.home, run.recipe)
-            works = recipe_work(recipe, rates, workspace.home)
+            works = recipe_work(run.recipe, rates, workspace.home)
             works = plan_memory(recipe, works, hardware)[1] if hardware else works
             by_variant[run.variant] = [estimate(work, cluster, rates) for work in works]
         own = [row for row in by_variant[run.variant] if row.asset in keys]
@@ -293,13 +312,13 @@ def _resolve_cluster_size(
     """Return the numbers of CPU cores and GPUs to plan for, with the defaults of `--cpus` and `--gpus`."""
     import torch
 
-    from nextscale.infra.hardware.machines import find_local_gpu_problems
+    from nextscale.infra.hardware.machines import count_cores, find_local_gpu_problems
 
     here = 0 if find_local_gpu_problems() else torch.cuda.device_count()
     if gpus is None:
         needed = (int(work.workers) if work.is_training else 1 for work in works if work.step.gpus)
         gpus = max(here, least_gpus, *needed)
-    return cpus or (CORES_PER_GPU * gpus if gpus > here else os.cpu_count() or 1), gpus
+    return cpus or (CORES_PER_GPU * gpus if gpus > here else count_cores()), gpus
 
 
 def _read_actual_seconds(workspace: Workspace) -> dict[str, float]:
@@ -322,6 +341,63 @@ def _read_actual_seconds(workspace: Workspace) -> dict[str, float]:
             if all(seconds):  # An output that was only rediscovered has no recorded time.
                 took[key] = sum(float(str(one.value)) for one in seconds if one)
     return took
+
+
+def _is_this_machine(cluster: Cluster, workspace: Workspace) -> bool:
+    """Return whether a plan is for the cores and GPUs of this machine."""
+    here = describe_this_machine(workspace.home)
+    return (cluster.cpus, cluster.gpus) == (here.cpus, here.gpus) and not workspace.recipe.runs_on_cluster
+
+
+def _apply_measured_times(
+    workspace: Workspace,
+    rows: list[Estimate],
+    works: Sequence[Work],
+    took: Mapping[str, float],
+    cluster: Cluster,
+) -> list[Estimate]:
+    """Give finished packs, trainings and evaluations their measured times, if the plan is for that run.
+
+    The other assets have measured rates, which also apply to other amounts of data.
+    """
+    from nextscale.assets.graph import job_assets
+    from nextscale.assets.home.measurements import read_measurements
+    from nextscale.jobs.plan.estimate.hours import MEASURED
+
+    if not took or workspace.recipe.expected or not _is_this_machine(cluster, workspace):
+        return rows
+    assets, changed = {one.key: one for one in job_assets(workspace.recipe)}, []
+    for row, work in zip(rows, works, strict=True):
+        is_whole = row.asset in took and not (work.step.by_drop or work.inputs)
+        found = read_measurements(workspace.home, assets[row.asset], workspace.recipe) if is_whole else []
+        seconds = sum(one.seconds for one in found)
+        # Only an output's first build is measured, and a later one may have had other data.
+        is_current = found and abs(seconds - took[row.asset]) < 1
+        changed.append(replace(row, seconds=seconds, note=MEASURED) if is_current else row)
+    return changed
+
+
+def _list_slowest(rows: Sequence[Estimate], works: Sequence[Work]) -> list[dict[str, Any]]:
+    """Return the three assets that take longest, each with its limit and the advice for shortening it."""
+    from nextscale.jobs.plan.estimate.advice import advise_shortening
+
+    pairs = sorted(zip(rows, works, strict=True), key=lambda pair: -pair[0].seconds)[:3]
+    return [
+        {
+            "asset": row.asset,
+            "seconds": row.seconds,
+            "limit": row.limit,
+            "advice": advise_shortening(work, row),
+        }
+        for row, work in pairs
+    ]
+
+
+def _print_slowest(slowest: Sequence[Mapping[str, Any]], total: float) -> None:
+    print("\nslowest steps, and how to shorten them")
+    for one in slowest:
+        fraction = one["seconds"] / (total or 1)
+        print(f"  {one['asset']}, {_time(one['seconds'])} ({fraction:.0%}): {one['advice']}")
 
 
 def _warnings(workspace: Workspace) -> list[str]:
@@ -416,15 +492,15 @@ def _print_serial_work(rows: Sequence[Estimate], runs: int) -> None:
         return
     longest = sorted(rows, key=lambda row: -row.serial_seconds)[:3]
     parts = ", ".join(f"{row.asset} {_time(row.serial_seconds)}" for row in longest)
-    print(
-        f"serial work, which more machines do not shorten: {_time(_total(rows)['serial_seconds'])} ({parts})"
-    )
+    total = _time(_total(rows)["serial_seconds"])
+    print(f"with {runs} drops at a time; serial work, which more machines do not shorten: {total} ({parts})")
 
 
 def _print_basis(rows: Sequence[Estimate], cluster: Cluster, rates: Rates, assumed: bool) -> None:
     from nextscale.jobs.plan.estimate.hours import ASSUMED_ANSWERS, OTHER_NETWORKS
 
     print(f"\nCPUs: networks as timed on this machine; other speeds and keep rates as on {rates.machine}")
+    print(f"writing: {cluster.write_speed:,g} MB/s; see --write-speed")
     if any(row.gpu_hours for row in rows):
         print(f"GPUs: {cluster.tflops:g} TFLOP/s, {'assumed; see --tflops' if assumed else 'as given'}")
         print(f"assumed: {OTHER_NETWORKS:.0%} of that outside training; {ASSUMED_ANSWERS:g} VLM responses/s")

@@ -2,45 +2,124 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection
+import math
+from collections.abc import Collection, Mapping
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from nextscale.infra.errors import UserError
 
 if TYPE_CHECKING:
+    from nextscale.assets.job_asset import JobAsset
+    from nextscale.infra.families import Family
     from nextscale.jobs.common.recipe import Recipe
-    from nextscale.jobs.plan.estimate.rates import Rates
+    from nextscale.jobs.plan.estimate.hours import Cluster
+    from nextscale.jobs.plan.estimate.rates import Observed, Rates
+    from nextscale.jobs.plan.estimate.settings import Records
     from nextscale.jobs.plan.estimate.work import Work
     from nextscale.pipelines.workspace.home import Workspace
 
+_CORES_PER_MACHINE = 96
+"""The assumed size of a cluster's machines, each of which has its own connection to a bucket."""
 
-def recipe_work(recipe: Recipe, rates: Rates, home: str = "") -> list[Work]:
+
+def recipe_work(recipe: Recipe, rates: Rates, home: str = "", notes: list[str] | None = None) -> list[Work]:
     """Estimate the amount of work for every asset of a recipe in a home, upstream first.
+
+    What the home's runs have measured is used, unless the planned records have another size. A line that
+    says so is then added to `notes`.
 
     Raises:
         UserError: a source cannot be listed, or a model is unknown.
     """
     from nextscale.assets.graph import job_assets
+    from nextscale.assets.home.images.sharing import shares_images
     from nextscale.assets.partitions import SEPARATOR
+    from nextscale.jobs.common.fingerprints.pins import apply_pins
     from nextscale.jobs.plan.estimate.sources import survey
     from nextscale.jobs.plan.estimate.work import Step, work_of
 
+    pinned = apply_pins(home, recipe) if home else recipe
+    sources = {family: survey(pinned, family) for family in recipe.sources.given()}
+    observed = _observe_assets(recipe, rates, home, sources, [] if notes is None else notes) if home else {}
+    shares = shares_images(recipe, home) if home else recipe.share_images is not False
     steps = (
         Step(
             key=asset.key,
-            job=asset.job.removeprefix("nextscale.jobs.").partition(":")[0],
+            job=_name_job(asset),
             inputs=asset.records_from or asset.inputs[:1],
-            settings=asset.settings(recipe, f"{SEPARATOR}{asset.levels[0]}" if asset.levels else None),
+            settings=asset.settings(pinned, f"{SEPARATOR}{asset.levels[0]}" if asset.levels else None),
             levels=asset.levels,
             by_drop=asset.partitioning.startswith("drop"),
             only_decides=asset.only_decides,
             writes_documents=bool(asset.tokens),
             gpus=asset.resources.gpus,
+            shares_images=shares,
+            observed=observed.get(asset.key),
         )
-        for asset in job_assets(recipe)
+        for asset in job_assets(pinned)
     )
-    sources = {family: survey(recipe, family) for family in recipe.sources.given()}
-    return work_of(recipe, steps, sources, rates, home)
+    return work_of(pinned, steps, sources, rates, home)
+
+
+def _name_job(asset: JobAsset) -> str:
+    return asset.job.removeprefix("nextscale.jobs.").partition(":")[0]
+
+
+def _observe_assets(
+    recipe: Recipe, rates: Rates, home: str, sources: Mapping[Family, Records], notes: list[str]
+) -> dict[str, Observed | None]:
+    """Return the measured rates of the assets whose work is proportional to their records, by key."""
+    from nextscale.assets.graph import job_assets
+    from nextscale.assets.home.measurements import read_measurements
+    from nextscale.pipelines.workspace.observed_rates import find_other_size, observe_rates
+
+    observed, other_sizes = {}, set[str]()
+    for asset in job_assets(recipe):
+        if not (asset.group.startswith("curation") or asset.group == "tokens") or asset.family in other_sizes:
+            continue
+        found, source = read_measurements(home, asset, recipe), sources.get(asset.family)
+        if source and source.kilobytes and (size := find_other_size(found, source.kilobytes)):
+            other_sizes.add(asset.family)
+            notes.append(
+                f"the home's measurements of {asset.family} are not used: its records had {size:,.0f} kB, "
+                f"and the planned ones have {source.kilobytes:,.0f} kB (expected.{asset.family}.kilobytes)"
+            )
+        elif found:
+            observed[asset.key] = observe_rates(asset, found, rates.of(_name_job(asset)))
+    return observed
+
+
+def describe_this_machine(home: str) -> Cluster:
+    """Return this machine's cores, usable GPUs and run slots, as the cluster to estimate for."""
+    import torch
+
+    from nextscale.infra.hardware.machines import count_cores, find_local_gpu_problems, local_gpus
+    from nextscale.jobs.plan.estimate.gpu_cards import weakest_card
+    from nextscale.jobs.plan.estimate.hours import Cluster, assume_tflops
+
+    gpus = local_gpus() if torch.cuda.device_count() and not find_local_gpu_problems() else []
+    tflops = assume_tflops(weakest_card(gpus) if gpus else None)
+    return fill_in_cluster(Cluster(count_cores(), len(gpus), tflops), home)
+
+
+def fill_in_cluster(
+    cluster: Cluster, home: str, runs: int | None = None, write_speed: float | None = None
+) -> Cluster:
+    """Return a cluster with the drops that a run would take at once, and with the home's write speed."""
+    from nextscale.assets.execution.run_slots import MIN_RECORDS_ON_WORKER, count_local_slots, read_max_runs
+    from nextscale.infra.files import storage
+    from nextscale.infra.hardware.machines import count_cores, read_memory_gib
+    from nextscale.jobs.plan.estimate.hours import BUCKET_SPEED, DISK_SPEED
+
+    memory = read_memory_gib() if 4 <= cluster.cpus == count_cores() else math.inf
+    machines = math.ceil(cluster.cpus / _CORES_PER_MACHINE)
+    return replace(
+        cluster,
+        runs=runs or read_max_runs() or count_local_slots(cluster.cpus, memory),
+        write_speed=write_speed or (BUCKET_SPEED * machines if storage.is_remote(home) else DISK_SPEED),
+        min_records_on_worker=MIN_RECORDS_ON_WORKER,
+    )
 
 
 def estimate_seconds(workspace: Workspace, keys: Collection[str]) -> dict[str, float] | None:
@@ -48,25 +127,33 @@ def estimate_seconds(workspace: Workspace, keys: Collection[str]) -> dict[str, f
 
     Return None if the recipe runs on a cluster, or if no estimate is possible.
     """
-    import torch
-
-    from nextscale.infra.hardware.machines import count_cores, find_local_gpu_problems, local_gpus
-    from nextscale.jobs.common.fingerprints.pins import apply_pins
-    from nextscale.jobs.plan.estimate.gpu_cards import weakest_card
-    from nextscale.jobs.plan.estimate.hours import Cluster, assume_tflops, estimate
-    from nextscale.jobs.plan.estimate.rates import RATES, Rates
+    from nextscale.jobs.plan.estimate.hours import estimate
+    from nextscale.jobs.plan.estimate.rates import read_rates
 
     if workspace.recipe.runs_on_cluster:  # The cluster's size is not known here.
         return None
-    rates = Rates.model_validate_json(RATES.read_text())
+    rates = read_rates()
     try:
-        gpus = local_gpus() if torch.cuda.device_count() and not find_local_gpu_problems() else []
-        here = Cluster(count_cores(), len(gpus), assume_tflops(weakest_card(gpus) if gpus else None))
-        works = recipe_work(apply_pins(workspace.home, workspace.recipe), rates, workspace.home)
+        here, works = (
+            describe_this_machine(workspace.home),
+            recipe_work(workspace.recipe, rates, workspace.home),
+        )
         return {one.step.key: estimate(one, here, rates).seconds for one in works if one.step.key in keys}
     # The cause may be a source that this run does not read. The run reports its own problems.
     except UserError:
         return None
+
+
+def estimate_bytes(workspace: Workspace) -> dict[str, float]:
+    """Estimate the bytes that each asset of a recipe writes. The result is empty if that is impossible."""
+    from nextscale.jobs.plan.estimate.rates import read_rates
+
+    try:
+        return {
+            one.step.key: one.bytes for one in recipe_work(workspace.recipe, read_rates(), workspace.home)
+        }
+    except UserError:
+        return {}
 
 
 def duration(seconds: float) -> str:

@@ -10,8 +10,6 @@ from nextscale.assets.home.earlier_outputs import (
     list_nearby_partitions,
     list_other_outputs,
 )
-from nextscale.assets.home.history.origins import find_origin
-from nextscale.assets.home.history.recipes import recipe_id
 from nextscale.assets.home.locate import Place
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
@@ -20,6 +18,7 @@ from nextscale.infra.files import storage
 from nextscale.infra.job import Sharing
 from nextscale.infra.outputs.manifest import FileEntry
 from nextscale.jobs.common.formats.tar_index import find_home
+from nextscale.jobs.common.recipe import Recipe
 
 _NEW_HOME = "recipes/shares-images"
 """The empty file that marks a home whose first curation ran with a release that can share images."""
@@ -34,41 +33,45 @@ def writes_documents(asset: JobAsset) -> bool:
     return bool(asset.tokens) or DOCUMENTS in asset.checks
 
 
+def shares_images(recipe: Recipe, home: str) -> bool:
+    """Return whether a home's outputs refer to the images that it already stores. A new home's do."""
+    if recipe.share_images is not None:
+        return bool(recipe.share_images)
+    return storage.exists(storage.join(home, _NEW_HOME)) or _is_uncurated(home)
+
+
+def _is_uncurated(home: str) -> bool:
+    return not storage.list_folders(storage.join(home, "curated"))
+
+
 def plan_sharing(place: Place, project: Project) -> Sharing | None:
     """Return the stored images that an output may refer to, or None if it does not share any.
 
     Before a home's first curation job, this also marks the home as one that shares by default.
     """
-    asset, setting, marker = place.asset, project.recipe.share_images, storage.join(project.home, _NEW_HOME)
-    if any(key.startswith("raw/") for key in asset.inputs) and not storage.list_folders(
-        storage.join(project.home, "curated")
-    ):
-        storage.publish_bytes(marker, b"")
-    if not (writes_documents(asset) and asset.has_images):
-        return None
-    if not (storage.exists(marker) if setting is None else setting):
+    asset, setting = place.asset, project.recipe.share_images
+    if any(key.startswith("raw/") for key in asset.inputs) and _is_uncurated(project.home):
+        storage.publish_bytes(storage.join(project.home, _NEW_HOME), b"")
+    if not (writes_documents(asset) and asset.has_images and shares_images(project.recipe, project.home)):
         return None
     keys = (
         [asset.corrects] if asset.corrects else [key for key in asset.inputs if not key.endswith("/fetched")]
     )
     inputs = [one for key in keys for one in place.upstream.get(key, ()) if _list_tars(project, one)]
-    folders = () if _is_first_run(place, project, inputs) else (*inputs, *_iter_earlier(place, project))
+    folders = (*inputs, *(() if _is_first_run(place, project, inputs) else _iter_earlier(place, project)))
     own = tuple(one for one in folders if find_home(f"{one}/data/") == project.home)
     return Sharing(folders=own, is_forced=setting == "always")
 
 
 def _is_first_run(place: Place, project: Project, inputs: Sequence[str]) -> bool:
-    """Return whether the stage has no earlier output, and the current recipe wrote its input documents."""
+    """Return whether the stage has no earlier output, in this drop or another, whose images it could use."""
     own, *neighbours = (place.asset.folder(project.home, one, "") for one in list_nearby_partitions(place, 1))
     if place.asset.corrects or list_other_outputs(own, place):
         return False
     before = list_other_outputs(neighbours[0], place) if neighbours else []
-    if follows_updated_drop(place, project) or any(
-        not tar.sha256 for one in before for tar in _list_tars(project, one)
-    ):
-        return False
-    origins = (find_origin(project, one) for one in inputs[:1])
-    return all(one and one.recipe == recipe_id(project.recipe) for one in origins)
+    # A stage that takes its images from its inputs has shared tars in a first run too.
+    is_shared = not inputs and any(not tar.sha256 for one in before for tar in _list_tars(project, one))
+    return not (is_shared or follows_updated_drop(place, project))
 
 
 def _iter_earlier(place: Place, project: Project) -> Iterator[str]:

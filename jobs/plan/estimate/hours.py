@@ -2,13 +2,16 @@
 
 from __future__ import annotations
 
+import math
 from dataclasses import dataclass
+from typing import Literal
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.hardware.freed_memory import release_freed_memory
+from nextscale.jobs.common.runtime.decoding import _MAX_THREADS
 from nextscale.jobs.common.vlm.settings import TransformersModel
 from nextscale.jobs.plan.estimate.gpu_cards import H100, Card
-from nextscale.jobs.plan.estimate.rates import Rates
+from nextscale.jobs.plan.estimate.rates import Observed, Rates
 from nextscale.jobs.plan.estimate.work import Work
 
 ASSUMED_TFLOPS = 400.0
@@ -23,6 +26,13 @@ CORE_SECONDS_PER_ANSWER = 5.0
 """The assumed CPU core-seconds per answer of a small vision-language model run with transformers."""
 RECORDING_SECONDS, CHECKING_SECONDS = 1.0, 2e-5
 """The assumed seconds per job and per record for recording and checking outputs, one output at a time."""
+DISK_SPEED, BUCKET_SPEED = 500.0, 250.0
+"""The assumed MB/s at which a home is written: on a disk, and from each machine to a bucket."""
+
+MEASURED = "measured in this home"
+"""The note of an estimate that rests on the home's own measurements."""
+
+Limit = Literal["cores", "driver", "GPUs", "answers", "writing"]
 
 
 @dataclass(frozen=True)
@@ -36,6 +46,10 @@ class Cluster:
     gpu_price: float = 0
     runs: int = 1
     """The number of partitions that are built concurrently."""
+    write_speed: float = DISK_SPEED
+    """The MB/s at which all workers together write to the home."""
+    min_records_on_worker: float = math.inf
+    """The size from which the drops of a step that only decides run side by side. Smaller ones take turns."""
 
 
 @dataclass(frozen=True)
@@ -54,6 +68,8 @@ class Estimate:
     note: str
     serial_seconds: float = 0
     """The part of `seconds` that more machines do not shorten, because one process does it."""
+    limit: Limit = "cores"
+    """The resource that determines `seconds`."""
 
 
 def assume_tflops(card: Card | None) -> float:
@@ -77,47 +93,83 @@ def estimate(work: Work, cluster: Cluster, rates: Rates) -> Estimate:
     if step.gpus and needed > cluster.gpus:
         fix = "Give the cluster's size with --gpus and --cpus, or lower `workers`"
         raise UserError(f"needs GPUs: {needed:,.0f}, but the cluster has {cluster.gpus:,}", step.key, fix)
-    flops = sum(times * one.flops for times, one in work.passes)
-    core_seconds = work.core_seconds + work.records * rate.per_record + work.megapixels * rate.per_megapixel
     at_once = 1 if work.in_order else min(cluster.runs, cluster.cpus, work.jobs)
-    cores = min(cluster.cpus, at_once * work.workers * work.threads**_THREADS_GAIN)
     gpus = min(cluster.gpus, at_once * work.workers) if step.gpus != 0 else 0
-    gpu_seconds = 0.0
-    if gpus:
-        gpu_seconds = flops / (cluster.tflops * 1e12 * (1 if step.job == "train.run" else OTHER_NETWORKS))
-    else:
-        core_seconds += sum(times * one.core_seconds for times, one in work.passes)
-        release_freed_memory()  # The networks were built to be timed.
-    answering, note = work.answers / ASSUMED_ANSWERS, work.note
-    if (
-        work.answers
-        and not gpus
-        and any(isinstance(value, TransformersModel) for _, value in step.settings or ())
-    ):
-        answering, note = (
-            0.0,
-            f"assumed: {CORE_SECONDS_PER_ANSWER:g} core-seconds per answer, as for SmolVLM-256M",
-        )
-        core_seconds += work.answers * CORE_SECONDS_PER_ANSWER
+    need = _count_seconds(work, cluster, rates, bool(gpus))
+    cores = min(cluster.cpus, at_once * work.workers * work.threads**_THREADS_GAIN)
+    if gpus and need.gpu and not work.is_training:  # Each GPU's worker decodes in a few threads.
+        cores = min(cluster.cpus, gpus * _MAX_THREADS)
+    # The drivers of one run take turns, unless they move to workers.
+    are_on_workers = step.only_decides and work.records / work.jobs >= cluster.min_records_on_worker
+    in_turn = 0 if are_on_workers and at_once > 1 else need.serial
+    limits: dict[Limit, float] = {
+        "cores": max(need.core / cluster.cpus, need.serial / at_once + (need.core - need.serial) / cores),
+        "GPUs": need.gpu / (gpus or 1),
+        "answers": need.answering / (cluster.gpus or 1),
+        "writing": (work.bytes + work.scratch_bytes) / 1e6 / cluster.write_speed,
+    }
     start = rate.start + (rates.workers_start if work.is_training and (work.workers > 1 or gpus) else 0)
-    busy = max(core_seconds / cores, gpu_seconds / (gpus or 1), answering / (cluster.gpus or 1))
-    cpu_hours, gpu_hours = (core_seconds + work.jobs * start) / 3600, (gpu_seconds + answering) / 3600
-    seconds = busy + start * work.jobs / at_once
-    is_one_process = (work.in_order or work.jobs <= 1) and work.workers <= 1 and not work.is_training
+    seconds = max(limits.values()) + start * work.jobs / at_once + rate.warm_up
     recording = work.jobs * RECORDING_SECONDS + work.records * CHECKING_SECONDS if step.by_drop else 0
+    serial = max(in_turn, recording)
     # Other drops go on while an output is checked, so the checks limit only a stage that is faster than them.
-    seconds = max(seconds, recording) if at_once > 1 else seconds
+    seconds = max(seconds, serial) if at_once > 1 else seconds
+    is_one_process = (work.in_order or work.jobs <= 1) and work.workers <= 1 and not work.is_training
+    serial = seconds if is_one_process else min(seconds, serial)
+    warm_up = rate.warm_up * min(cores, work.jobs * work.workers)
+    cpu_hours = (need.core + work.jobs * start + warm_up) / 3600
+    gpu_hours = (need.gpu + need.answering) / 3600
     return Estimate(
         asset=step.key,
         records=work.records,
         tokens=work.tokens,
         bytes=work.bytes,
-        flops=flops,
+        flops=sum(times * one.flops for times, one in work.passes),
         cpu_hours=cpu_hours,
         gpu_hours=gpu_hours,
         seconds=seconds,
-        serial_seconds=seconds if is_one_process else min(seconds, recording),
+        serial_seconds=serial,
         money=cpu_hours * cluster.cpu_price + gpu_hours * cluster.gpu_price,
-        note=note
-        or ("" if step.job in rates.jobs or not work.records else "assumed: 50 records per second and core"),
+        note=need.note,
+        limit="driver" if serial > seconds / 2 else max(limits, key=limits.__getitem__),
     )
+
+
+@dataclass(frozen=True)
+class _Seconds:
+    """The seconds that some work takes on one core and on one GPU, without the start-up."""
+
+    core: float
+    serial: float
+    """The part of `core` that the jobs' drivers spend."""
+    gpu: float
+    answering: float
+    """The seconds of a GPU that serves a vision-language model."""
+    note: str
+
+
+def _count_seconds(work: Work, cluster: Cluster, rates: Rates, on_gpu: bool) -> _Seconds:
+    """Apply the rates to an asset's work. Measurements on the same kind of device take precedence."""
+    step, note = work.step, work.note
+    core = work.core_seconds + sum(rates.of(key).count_core_seconds(one) for key, one in work.amounts)
+    serial = min(core, sum(rates.of(key).serial * one.records for key, one in work.amounts))
+    is_local = any(isinstance(value, TransformersModel) for _, value in step.settings or ())
+    gpu, answering = 0.0, work.answers / ASSUMED_ANSWERS
+    seen, uses_gpu = step.observed or Observed(), on_gpu and bool(work.passes or (work.answers and is_local))
+    if seen.serial_seconds is not None:
+        serial = seen.serial_seconds * work.inputs
+    if seen.core_seconds is not None and bool(seen.gpu_seconds) == uses_gpu:
+        core, gpu = seen.core_seconds * work.inputs, (seen.gpu_seconds or 0) * work.inputs
+        return _Seconds(core, min(core, serial), gpu, 0 if is_local else answering, MEASURED)
+    if on_gpu:
+        speed = cluster.tflops * 1e12 * (1 if step.job == "train.run" else OTHER_NETWORKS)
+        gpu = sum(times * one.flops for times, one in work.passes) / speed
+    else:
+        core += sum(times * one.core_seconds for times, one in work.passes if times)
+        release_freed_memory()  # The networks were built to be timed.
+        if work.answers and is_local:
+            core, answering = core + work.answers * CORE_SECONDS_PER_ANSWER, 0
+            note = f"assumed: {CORE_SECONDS_PER_ANSWER:g} core-seconds per answer, as for SmolVLM-256M"
+    if not note and step.job not in rates.jobs and work.records:
+        note = "assumed: 50 records per second and core"
+    return _Seconds(core, min(core, serial), gpu, answering, note)

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from operator import not_
+
 from pydantic import Field
 
 from nextscale.infra.config.section import Section
@@ -18,8 +20,10 @@ class Records(Section):
     """The mean megapixels of a record, summed over all its images or frames."""
     text_tokens: float = Field(default=150, ge=0)
     """The mean number of text tokens in a record."""
+    captioned: float = Field(default=0, ge=0, le=1, exclude_if=not_)
+    """The fraction of the images that have a caption, so that no model has to write one."""
     per_shard: float = Field(default=2000, ge=0)
-    """The number of records per shard."""
+    """The number of records per shard. With this and `per_drop` unchanged, a folder's own settings apply."""
     per_drop: float = Field(default=128_000, ge=0)
     """The number of records per drop (data partition)."""
 

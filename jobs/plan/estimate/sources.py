@@ -29,7 +29,7 @@ from nextscale.jobs.ingest.sources import (
     read,
 )
 from nextscale.jobs.ingest.sources.discover import list_shards
-from nextscale.jobs.ingest.sources.settings import Source, _plugins_of, fetch_of, part_of
+from nextscale.jobs.ingest.sources.settings import FolderSource, Source, _plugins_of, fetch_of, part_of
 from nextscale.jobs.ingest.sources.shards import Shard
 from nextscale.jobs.plan.estimate.settings import Records
 
@@ -46,7 +46,7 @@ The stride skips neighbouring images in a folder, which tend to be alike.
 """
 
 _MAX_BYTES = 1 << 30
-_SIZES = ("kilobytes", "megapixels", "text_tokens")
+_SIZES = ("kilobytes", "megapixels", "text_tokens", "captioned")
 
 
 def survey(recipe: Recipe, family: Family) -> Records:
@@ -60,9 +60,9 @@ def survey(recipe: Recipe, family: Family) -> Records:
     )
 
     if family in recipe.expected:
-        return recipe.expected[family]
+        return _apply_shard_sizes(recipe.expected[family], getattr(recipe.sources, family))
     if getattr(recipe.sources, family) == BASE_FAMILY and BASE_FAMILY in recipe.expected:
-        return recipe.expected[BASE_FAMILY]
+        return _apply_shard_sizes(recipe.expected[BASE_FAMILY], recipe.sources.t2i)
     source = recipe.sources.given()[family]
     if plugins := _plugins_of(source):
         fix = f"Say how many records to expect: --set expected.{family}.count=10000"
@@ -77,6 +77,18 @@ def survey(recipe: Recipe, family: Family) -> Records:
     )
     drops = math.ceil(len(shards) / source.drop_shards)
     return found.model_copy(update={"per_shard": found.count / len(shards), "per_drop": found.count / drops})
+
+
+def _apply_shard_sizes(expected: Records, source: object) -> Records:
+    """Return the expected records in the shards and drops of a folder, unless they have other sizes."""
+    usual = Records(count=0)
+    if not isinstance(source, FolderSource) or (expected.per_shard, expected.per_drop) != (
+        usual.per_shard,
+        usual.per_drop,
+    ):
+        return expected
+    sizes = {"per_shard": source.shard_records, "per_drop": source.shard_records * source.drop_shards}
+    return expected.model_copy(update=sizes)
 
 
 def shorter_sides(source: Source, max_bytes: int) -> list[int]:
@@ -126,8 +138,8 @@ def _bytes(shard: Shard) -> int:
     return max(1, sum(file.bytes for file in shard.files))
 
 
-def _sizes(record: AnyRecord, text: TextTokenizer) -> tuple[float, float, float] | None:
-    """Return a record's kilobytes, megapixels and text tokens, or None if it cannot be read."""
+def _sizes(record: AnyRecord, text: TextTokenizer) -> tuple[float, ...] | None:
+    """Return a record's `_SIZES`, or None if it cannot be read."""
     from nextscale.jobs.curate.video.clips import open_video
 
     if record.reason is not None:
@@ -148,7 +160,7 @@ def _sizes(record: AnyRecord, text: TextTokenizer) -> tuple[float, float, float]
                 )
     except DecodeError:
         return None
-    return size / 1e3, pixels / 1e6, len(text.encode(words))
+    return size / 1e3, pixels / 1e6, len(text.encode(words)), bool(words.strip())
 
 
 def _join_texts(record: AnyRecord) -> str:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Mapping
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import cache, cached_property, partial
 from typing import Any
 
@@ -22,14 +22,17 @@ from nextscale.jobs.benchmarks.settings import EditCanvas, LmmsEval, PluginBench
 from nextscale.jobs.benchmarks.suite import load_suite
 from nextscale.jobs.common.models.small_decoder import find_small_decoder
 from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.recipe.stage_packs import find_rebalancing
 from nextscale.jobs.common.runtime.batch_runner import Runner
-from nextscale.jobs.common.vlm.settings import Asked, OpenAiEndpoint
 from nextscale.jobs.curate.behaviour import load_behaviour
 from nextscale.jobs.evaluate.settings import CAPTIONS, ENCODER, FID, LEAST_IMAGES, TEXT_ENCODER
 from nextscale.jobs.generate.replay.settings import TEXTS_PER_UNIT
 from nextscale.jobs.ingest.sources.discover import raw_asset
-from nextscale.jobs.pack.mixture import choose_tokens, describe_usage, wanted_tokens
-from nextscale.jobs.pack.settings import USAGE, Rebalancing
+from nextscale.jobs.pack.mixture import cap_tokens, choose_tokens, describe_usage
+from nextscale.jobs.pack.plan import WINDOW_DOCUMENTS
+from nextscale.jobs.pack.settings import USAGE
+from nextscale.jobs.pack.split import UNIT_BYTES
+from nextscale.jobs.plan.estimate.curation_work import estimate_curation
 from nextscale.jobs.plan.estimate.network_sizes import shapes_of, tokenizer_shapes
 from nextscale.jobs.plan.estimate.networks import (
     Pass,
@@ -42,9 +45,12 @@ from nextscale.jobs.plan.estimate.networks import (
     transformer_step,
     vision_transformer_pass,
 )
-from nextscale.jobs.plan.estimate.rates import Rates
+from nextscale.jobs.plan.estimate.rates import Amounts, Rates
 from nextscale.jobs.plan.estimate.settings import Records
 from nextscale.jobs.plan.estimate.sources import merged
+from nextscale.jobs.plan.estimate.steps import Step as Step
+from nextscale.jobs.plan.estimate.steps import Work as Work
+from nextscale.jobs.plan.estimate.token_bytes import count_document_bytes, count_latent_bytes
 from nextscale.jobs.reinforce.settings import CuratedCaptions, EncoderReward, LikenessReward, Reinforcement
 from nextscale.jobs.sample_data.scenes.prompts import fixed_prompts
 from nextscale.jobs.tokenize.diffusion.settings import UPSCALE, StageName
@@ -52,7 +58,7 @@ from nextscale.jobs.tokenize.extract.settings import StageUse
 from nextscale.jobs.tokenize.extract.used_documents import share_for
 from nextscale.jobs.tokenize.extract.views import canvas
 from nextscale.jobs.tokenize.tokenizer.fit import sample_size
-from nextscale.jobs.train.readings import ReadingReport, report_readings, size_stage
+from nextscale.jobs.train.readings import report_readings, size_stage
 from nextscale.jobs.train.settings import Stage
 from nextscale.model.scales import ScaleSchedule, nearest
 from nextscale.model.transformer.config import TransformerConfig
@@ -95,58 +101,9 @@ _IMAGES_OF_OTHER_TASKS = 6
 """The number of images that one example of each task but the edits takes to generate. A story has two."""
 _SCALE_STRIPS = 2
 """The number of images that an evaluation decodes after every scale."""
-_COPY_PICTURES = (
-    "ingest.fetch.run",
-    "ingest.fetch.import_plugin",
-    "curate.edit.synthetic",
-    "curate.edit.audit",
-)
 _SCENE_TAGS, _SCENE_PROMPTS = 6, 100
-
-
-@dataclass(frozen=True)
-class Step:
-    """The properties of an asset that are needed to estimate its work. See `JobAsset` for the fields."""
-
-    key: str
-    job: str
-    """The module name of the asset's job, relative to `jobs`."""
-    inputs: tuple[str, ...]
-    """The keys of the upstream assets from which this asset's records come."""
-    settings: Any
-    levels: tuple[str, ...]
-    by_drop: bool
-    only_decides: bool
-    writes_documents: bool
-    gpus: float | None
-
-
-@dataclass(frozen=True)
-class Work:
-    """The amount of work needed to build one asset, independent of the hardware."""
-
-    step: Step
-    records: float = 0
-    megapixels: float = 0
-    tokens: float = 0
-    bytes: float = 0
-    passes: tuple[tuple[float, Pass], ...] = ()
-    """The network passes that the asset runs, as (number of repetitions, cost of one pass) pairs."""
-    answers: float = 0
-    """The number of answers that the asset requests from a vision-language model."""
-    jobs: float = 1
-    """The number of jobs, one for each partition."""
-    workers: float = 1
-    """The maximum number of workers that can share one job."""
-    threads: int = 1
-    is_training: bool = False
-    note: str = ""
-    core_seconds: float = 0
-    """The CPU core-seconds needed in addition to the job's measured rate and its network passes."""
-    in_order: bool = False
-    """Whether the partitions' jobs must run one after another."""
-    readings: ReadingReport | None = None
-    """How often a training with `readings` reads each family."""
+_UNCOMPRESSED = 1.6
+"""The size of the uncompressed rows that packing moves between its steps, relative to the packs."""
 
 
 def work_of(
@@ -154,7 +111,7 @@ def work_of(
 ) -> list[Work]:
     """Estimate the work of each of a recipe's assets. `steps` must list upstream assets first.
 
-    `home` matters only if it is in a bucket, where a GPU does not cache latents.
+    `home` matters only if it is in a bucket, where a GPU does not cache latents and equal packs are copied.
 
     Raises:
         UserError: the recipe names an unknown model.
@@ -201,7 +158,7 @@ class _Flow:
     """An estimator of each asset's work, which tracks the records that every asset passes downstream."""
 
     def __init__(self, recipe: Recipe, sources: Mapping[Family, Records], rates: Rates, home: str) -> None:
-        self._recipe, self._rates = recipe, rates
+        self._recipe, self._rates, self._home = recipe, rates, home
         self._caches_latents = recipe.tokens.device == "cpu" or not storage.is_remote(home)
         self._kept = {raw_asset(family): records for family, records in sources.items()}
         self._documents: dict[str, list[Records]] = {}
@@ -213,45 +170,16 @@ class _Flow:
         return Work(step)
 
     def curate(self, step: Step) -> Work:
-        found, rate = merged([self._kept[key] for key in step.inputs]), self._rates.of(step.job)
-        share = _documents_per_record(step)
-        kept = self._kept[step.key] = found.times(rate.kept if share is None else share)
-        handled = found if share is None else kept
-        size = rate.bytes * handled.count
-        if step.writes_documents or step.job in _COPY_PICTURES:
-            made_from_one = step.job in ("curate.edit.synthetic", "curate.subject.confirm")
-            size += kept.count * kept.kilobytes * 1e3 * (2 if made_from_one else 1)
-        if step.job == "curate.edit.in_context":
-            size += kept.count * kept.kilobytes * 1e3 * step.settings.examples
-        jobs = found.drops if step.by_drop else 1
-        searches = step.job == "curate.t2i.deduplicate" and self._recipe.curation.t2i.across_drops
-        seconds, stored = _duplicate_search_cost(
-            step, found.per_drop if jobs > 1 else found.count, searches and jobs > 1
-        )
+        found = merged([self._kept[key] for key in step.inputs])
+        work, self._kept[step.key] = estimate_curation(step, found, self._recipe, self._rates)
         embedding = getattr(step.settings, "embedding", None) if step.job == "curate.pictures.embed" else None
-        published = embedding and (
-            embedding.encoder.kind != "semantic" or self._recipe.tokenizer.semantic.pretrained
-        )
-        name = embedding.encoder.model if embedding and embedding.encoder.kind == "transformers" else None
-        own_code = (
-            "not included: the plug-in"
-            if step.job in ("curate.scores.run", "ingest.fetch.import_plugin")
-            else ""
-        )
+        if not embedding or (
+            embedding.encoder.kind == "semantic" and not self._recipe.tokenizer.semantic.pretrained
+        ):
+            return work
+        name = embedding.encoder.model if embedding.encoder.kind == "transformers" else None
         encoder = (encoder_pass(name, self._runner) if name else None) or PUBLISHED_ENCODER
-        return Work(
-            step,
-            records=handled.count,
-            megapixels=handled.count * handled.megapixels,
-            bytes=size + stored * found.count,
-            core_seconds=seconds * found.count,
-            in_order=searches or _sends_requests(step),
-            passes=((found.count, encoder),) if published else (),
-            answers=_count_answers(step, handled.count, jobs),
-            jobs=jobs,
-            workers=1 if step.only_decides else max(1, found.shards / jobs),
-            note=own_code,
-        )
+        return replace(work, passes=((found.count, encoder),))
 
     def locate(self, step: Step) -> Work:
         patches = _COARSE_SUBJECT_PATCHES if step.settings.coarse else _SUBJECT_PATCHES
@@ -354,29 +282,56 @@ class _Flow:
             for one in levels
         }
         tokens = sum(count * self._length(family, level) for level, count in counts.items())
+        records, views = found.count * len(levels), self._count_views(family, levels[0])
+        size = sum(count * self._count_bytes(family, level, views) for level, count in counts.items())
+        size += records * self._rates.of(step.job).bytes
+        if step.observed and step.observed.bytes is not None:
+            size = records * step.observed.bytes
+        encodings = [self._encoding(step, family, one, counts[one]) for one in step.levels]
+        on_gpu, config = self._recipe.tokens.device != "cpu", self._tokenizer("joint")
+        for level, (images, _) in zip(step.levels, encodings, strict=True) if self._caches_latents else ():
+            size += images * count_latent_bytes(config, self._canvas(family, level), on_gpu)
+        decoded = sum(counts[one] for one in step.levels)
+        codes = sum(
+            counts[one] * self._pictures(family, one) * self._schedule(one).tokens for one in step.levels
+        )
         return Work(
             step,
-            records=found.count * len(levels),
+            records=records,
+            megabytes=decoded * found.kilobytes / 1e3,
+            megapixels=decoded * found.megapixels,
+            # A CPU quantises every view, and 1,000 codes count as one record of that part.
+            extras=() if on_gpu else ((f"{step.job}+quantise", Amounts(codes * views / 1e3)),),
+            inputs=records,
             tokens=tokens,
-            bytes=self._token_bytes(tokens),
-            passes=(
-                *(self._encoding(step, family, one, counts[one]) for one in step.levels),
-                *self._count_previews(step.levels, drops * _DECODED_BACK),
-            ),
+            bytes=size,
+            passes=(*encodings, *self._count_previews(step.levels, drops * _DECODED_BACK)),
             jobs=len(levels) * drops,
             workers=min(max(1, found.shards / drops), self._recipe.tokens.workers or math.inf),
         )
 
     def _encoding(self, step: Step, family: str, level: str, documents: float) -> tuple[float, Pass]:
         images, tokens, config = self._pictures(family, level), self._recipe.tokens, self._tokenizer("joint")
-        views = tokens.views if images == 1 else None
-        passes = documents * images * (2 if views and views.flip else 1)
+        passes = documents * images * (2 if images == 1 and tokens.views and tokens.views.flip else 1)
         # `understanding/written` uses the images of t2i, whose latents are already cached.
         is_cached = config.autoencoder and self._caches_latents and step.inputs[0] == "understanding/written"
         is_cached = is_cached and level in self._recipe.levels_of("t2i")
         return 0 if is_cached else passes, tokenizer_pass(
-            config, canvas(self._schedule(level), views), "encode", runner=self._runner
+            config, self._canvas(family, level), "encode", runner=self._runner
         )
+
+    def _canvas(self, family: str, level: str) -> ScaleSchedule:
+        views = self._recipe.tokens.views if self._pictures(family, level) == 1 else None
+        return canvas(self._schedule(level), views)
+
+    def _count_views(self, family: str, level: str) -> int:
+        views = self._recipe.tokens.views
+        return views.count if views and self._pictures(family, level) == 1 else 1
+
+    def _count_bytes(self, family: str, level: str, views: float) -> float:
+        """Return the stored size of a family's typical document with this many views."""
+        codes = self._tokenizer("joint").codebook_size
+        return count_document_bytes(self._document(family, level), views, self._recipe.tokens, codes)
 
     def _used_fraction(self, family: str, level: str, found: Records) -> float:
         """Return the fraction of a family's documents that will be tokenised at a level.
@@ -395,15 +350,37 @@ class _Flow:
         return share_for(wanted, found.count * length, length)
 
     def pack(self, step: Step) -> Work:
-        stage = self._recipe.stages[step.settings.stage_name]
+        name, stage = step.settings.stage_name, self._recipe.stages[step.settings.stage_name]
         families = {(str(one.family), one.level) for one in stage.portions.values()}
         found = merged([one for family, _ in families for one in self._documents[family]])
-        packs = self._describe_packs(step.settings.stage_name) if stage.readings else None
-        tokens = packs["tokens"] if packs else self._epoch_tokens(stage)
+        available, wanted = self._count_available(stage), self._choose_tokens(name)
+        packs, size = self._describe_packs(name) if stage.readings else None, 0.0
+        for portion, tokens in wanted.items():
+            family, level = str(stage.portions[portion].family), str(stage.portions[portion].level)
+            views, documents = self._count_views(family, level), tokens / self._length(family, level)
+            each = max(1, min(views, views * available[portion] / tokens)) if stage.packing.compact else views
+            size += documents * self._count_bytes(family, level, each)
+            size += documents * self._rates.of(f"{step.job}+copies").bytes
+            # Held-out documents are packed once, until there are enough of them.
+            held_out = stage.packing.held_out * available[portion] / self._length(family, level)
+            size += (
+                held_out
+                * min(1, WINDOW_DOCUMENTS / max(1, found.count))
+                * self._count_bytes(family, level, views)
+            )
         is_cut = stage.drops or any(one.has_conditions for one in stage.portions.values())
-        note = "upper bound: counted without `select` and `drops`" if is_cut else ""
-        return Work(
-            step, found.count, tokens=tokens, bytes=self._token_bytes(tokens), workers=found.shards, note=note
+        work = Work(step, found.count, tokens=packs["tokens"] if packs else self._epoch_tokens(name))
+        if step.settings.same_as:
+            return replace(work, records=0, bytes=size * storage.is_remote(self._home))
+        copies = sum(tokens * found.count / sum(available.values()) for tokens in wanted.values())
+        return replace(
+            work,
+            megabytes=size / 1e6,
+            extras=((f"{step.job}+copies", Amounts(copies)),),
+            bytes=size + found.count * self._rates.of(step.job).bytes,
+            scratch_bytes=size * _UNCOMPRESSED,
+            workers=max(1, min(found.shards, size / UNIT_BYTES)),
+            note="upper bound: counted without `select` and `drops`" if is_cut else "",
         )
 
     def train(self, step: Step) -> Work:
@@ -413,7 +390,7 @@ class _Flow:
             readings = report_readings(step.settings.stage_name, stage, metadata)
             stage, weights = size_stage(stage, metadata), metadata[USAGE]["shares"]
         total = sum(weights.get(name, 0) for name in stage.portions)
-        asked = stage.tokens or (stage.epochs or 0) * self._epoch_tokens(stage)
+        asked = stage.tokens or (stage.epochs or 0) * self._epoch_tokens(step.settings.stage_name)
         passes, documents, tokens = [], 0.0, 0.0
         for name, portion in stage.portions.items():
             family, level, share = str(portion.family), str(portion.level), weights.get(name, 0) / total
@@ -430,23 +407,39 @@ class _Flow:
         work = _training(step, documents, passes, stage.workers, stage.threads)
         return replace(work, tokens=tokens, readings=readings)
 
+    def _choose_tokens(self, name: str, is_capped: bool = True) -> dict[str, float]:
+        """Estimate the training tokens that a stage packs of each of its own portions that has data."""
+        stage = self._recipe.stages[name]
+        available = {one: tokens for one, tokens in self._count_available(stage).items() if tokens}
+        if not available:
+            return {}
+        mixture = {one: stage.mixture[one] for one in available}
+        wanted = choose_tokens(available, mixture, stage.packing, find_rebalancing(self._recipe, name))
+        wanted = {one: tokens * (1 - stage.packing.held_out) for one, tokens in wanted.items()}
+        return cap_tokens(wanted, stage.packing) if is_capped else wanted
+
     def _describe_packs(self, name: str) -> dict[str, Any] | None:
         """Estimate the metadata of the packs of a stage with `readings`, or return None if it has no data."""
-        stage, own = self._recipe.packed_stages[name], self._recipe.stages[name]
-        assert stage.readings is not None
-        available = {one: tokens for one, tokens in self._count_available(own).items() if tokens}
-        if not available:
+        stage, own, wanted = (
+            self._recipe.packed_stages[name],
+            self._recipe.stages[name],
+            self._choose_tokens(name),
+        )
+        rebalancing = find_rebalancing(self._recipe, name)
+        if not (wanted and rebalancing):
             return None
-        mixture = {one: own.mixture[one] for one in available}
-        rebalancing = Rebalancing(max_oversampling=stage.readings.limit_oversampling(mixture))
-        wanted = choose_tokens(available, mixture, stage.packing, rebalancing)
-        tokens = sum(wanted.values()) * (1 - stage.packing.held_out)
+        every = self._count_available(own)
+        available = {one: every[one] * (1 - stage.packing.held_out) for one in wanted}
+        mixture, is_capped = (
+            {one: own.mixture[one] for one in wanted},
+            wanted != self._choose_tokens(name, False),
+        )
         # Replay images fill their share of every pack.
-        tokens *= sum(stage.mixture.values()) / sum(own.mixture.values())
+        tokens = sum(wanted.values()) * sum(stage.mixture.values()) / sum(own.mixture.values())
         return {
             "packs": tokens / (stage.packing.max_tokens * stage.packing.fill),
             "tokens": tokens,
-            USAGE: describe_usage(available, wanted, mixture, rebalancing).model_dump(),
+            USAGE: describe_usage(available, wanted, mixture, rebalancing, is_capped).model_dump(),
         }
 
     def reinforce(self, step: Step) -> Work:
@@ -654,16 +647,9 @@ class _Flow:
     def _length(self, family: str, level: str) -> int:
         return position_count(self._document(family, level), self._recipe.model.context_mode)
 
-    def _epoch_tokens(self, stage: Stage) -> float:
-        """Estimate the number of training tokens in one epoch of a stage.
-
-        The mixture's proportions are kept, so the dataset that runs out first limits how much of the others
-        is used.
-        """
-        available = self._count_available(stage)
-        mixture = {name: stage.mixture[name] for name in available}
-        wanted = wanted_tokens(available, mixture, stage.packing.repeats)
-        return sum(wanted.values()) * (1 - stage.packing.held_out)
+    def _epoch_tokens(self, name: str) -> float:
+        """Estimate the number of training tokens in one epoch of a stage."""
+        return sum(self._choose_tokens(name).values())
 
     def _count_available(self, stage: Stage) -> dict[str, int]:
         """Estimate the number of tokens in each portion of a stage's mixture, without repeats."""
@@ -673,49 +659,6 @@ class _Flow:
             )
             for name, one in stage.portions.items()
         }
-
-    def _token_bytes(self, tokens: float) -> float:
-        """Return the bytes needed to store this many tokens, with their views and self-correction inputs."""
-        correction, views = self._recipe.tokens.self_correction, self._recipe.tokens.views
-        return 2 * tokens * (views.count if views else 1) * (1 + correction.probability * correction.share)
-
-
-def _duplicate_search_cost(step: Step, drop: float, has_earlier_drops: bool) -> tuple[float, float]:
-    """Return the core-seconds and bytes per image of duplicate search, which a job's measured rate omits.
-
-    `drop` is the number of images in one drop. The constants are rounded up from
-    `bench/curation/duplicates.py`. Perceptual signatures and embeddings are counted as uncompressed.
-    """
-    if step.job == "curate.t2i.select" and step.settings.selection.min_similarity is not None:
-        return min(drop / 2 / 40e6, 3e-4), 0  # Only a small drop has all its pairs compared.
-    if not has_earlier_drops:
-        return 0, 0
-    return (1e-5, 1300) if step.settings.min_similarity is None else (2.5e-4, 1300 + 4800)
-
-
-def _sends_requests(step: Step) -> bool:
-    """Return whether a step downloads images or uses a VLM's server, so that its drops take turns."""
-    return step.job == "ingest.fetch.run" or any(isinstance(one, OpenAiEndpoint) for _, one in step.settings)
-
-
-def _count_answers(step: Step, records: float, drops: float) -> float:
-    """Return the number of answers that a curation step requests from vision-language models."""
-    settings = step.settings
-    if step.job == "curate.understanding.write" and not (settings.rewritten or settings.knowledge):
-        return 0  # The other tasks reuse the captions and the OCR.
-    limit = getattr(getattr(settings, "captions", settings), "max_asked", None)
-    asked = records if limit is None else min(records, limit * drops)
-    return asked * sum(isinstance(value, Asked) for _, value in settings)
-
-
-def _documents_per_record(step: Step) -> float | None:
-    """Return the number of documents that a step makes per input record, if the recipe sets it, or None."""
-    settings = step.settings
-    if step.job == "curate.understanding.write":
-        return float(settings.rewritten + settings.knowledge + settings.inverted)
-    if step.job in ("curate.thinking.write", "curate.edit.in_context"):
-        return float(settings.share)
-    return float(settings.synthetic.per_picture) if step.job == "curate.edit.synthetic" else None
 
 
 def _training(

@@ -16,7 +16,7 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.plan.estimate.gpu_cards import parse_card
 from nextscale.jobs.plan.estimate.hours import Cluster, assume_tflops, estimate
 from nextscale.jobs.plan.estimate.networks import Pass, counted, encoder_pass
-from nextscale.jobs.plan.estimate.rates import Rate, Rates
+from nextscale.jobs.plan.estimate.rates import Observed, Rate, Rates, read_rates
 from nextscale.jobs.plan.estimate.settings import Records
 from nextscale.jobs.plan.estimate.sources import survey
 from nextscale.jobs.plan.estimate.work import Step, Work
@@ -99,6 +99,53 @@ def test_cores_help_until_each_shard_has_one(cpus: int, seconds: int) -> None:
 def test_drops_wait_for_each_other_unless_several_run_at_once(runs: int, seconds: int) -> None:
     work = Work(STEP, records=1_600_000, jobs=100, workers=8)
     assert estimate(work, Cluster(10_000, runs=runs), RATES).seconds == pytest.approx(seconds)
+
+
+def test_writing_takes_at_least_as_long_as_the_disk_needs():
+    work = Work(STEP, bytes=6e11, scratch_bytes=4e11, workers=1000)
+    slow, fast = (estimate(work, Cluster(1000, write_speed=speed), RATES) for speed in (100, 1e9))
+    assert (slow.seconds, slow.limit, round(fast.seconds)) == (10_010, "writing", 10)
+
+
+def test_drops_are_filtered_side_by_side_only_on_workers():
+    rates = Rates(jobs={"train.run": Rate(per_record=0.01, serial=0.01)})
+    work = Work(replace(STEP, only_decides=True), records=1_000_000, jobs=50)
+    on_workers, in_turn = (
+        estimate(work, Cluster(96, runs=48, min_records_on_worker=least), rates) for least in (10_000, 30_000)
+    )
+    assert (on_workers.seconds, in_turn.seconds) == pytest.approx((10_000 / 48, 10_000))
+    assert in_turn.limit == "driver"
+
+
+def test_a_measured_rate_replaces_the_estimate_only_on_the_same_kind_of_device():
+    def hours(measured_on_gpu, gpus):
+        step = replace(STEP, gpus=None, observed=Observed(core_seconds=2, gpu_seconds=measured_on_gpu))
+        work = Work(step, inputs=3600, passes=((3600, Pass(1e6)),))
+        found = estimate(work, Cluster(4, gpus), Rates(jobs={"train.run": Rate()}))
+        return round(found.cpu_hours), round(found.gpu_hours)
+
+    assert [hours(0, 0), hours(3, 1), hours(0, 1), hours(3, 0)] == [(2, 0), (2, 3), (0, 0), (0, 0)]
+
+
+@pytest.fixture(scope="module")
+def photo_plans(tmp_path_factory):
+    """The CPU hours of each asset of `one-node`, for small photos and for those of a phone."""
+    rates, found = read_rates(), []
+    for size in ("kilobytes: 10, megapixels: 0.02", "kilobytes: 3000, megapixels: 12"):
+        settings = [f"expected.t2i={{count: 2e5, {size}}}"]
+        recipe = draft(str(tmp_path_factory.mktemp("home")), "one-node", settings).recipe
+        works = (one for one in recipe_work(recipe, rates) if one.step.key.startswith("t2i/"))
+        found.append([(one.step, estimate(one, Cluster(96, 8), rates).cpu_hours) for one in works])
+    return found
+
+
+@pytest.mark.integration
+@pytest.mark.core
+def test_only_steps_that_read_images_take_longer_for_larger_ones(photo_plans):
+    small, large = photo_plans
+    growth = {step.key: (step.only_decides, b / a) for (step, a), (_, b) in zip(small, large, strict=True)}
+    assert growth["t2i/topics"] == (True, 1)
+    assert all(factor == 1 if only_decides else factor > 1.5 for only_decides, factor in growth.values())
 
 
 def test_more_machines_do_not_shorten_the_serial_work():

@@ -1,0 +1,88 @@
+"""Fit the rates of `nextscale plan` to measured runs, by non-negative least squares on relative errors."""
+
+from __future__ import annotations
+
+from collections import defaultdict
+from collections.abc import Mapping, Sequence
+from statistics import mean, median
+from typing import NamedTuple
+
+import numpy as np
+from scipy.optimize import nnls
+
+from nextscale.jobs.plan.estimate.rates import Rate
+from nextscale.jobs.plan.estimate.steps import Work
+
+_TERMS = ("per_record", "per_megabyte", "per_megapixel")
+
+
+class Point(NamedTuple):
+    """An asset's work in a run, as estimated with rates that cost nothing, and its row of `measure_run`."""
+
+    work: Work
+    measured: Mapping[str, float]
+
+    @property
+    def network_seconds(self) -> float:
+        """The CPU time that `plan` adds to the rates, mostly by timing the networks."""
+        return self.work.core_seconds + sum(n * one.core_seconds for n, one in self.work.passes if n)
+
+
+def fit_rates(points: Sequence[Point], cores: int, terms: Sequence[str] = _TERMS) -> dict[str, Rate]:
+    """Return the rates of all jobs that have points, and of their parts, with only these `terms`."""
+    by_job = defaultdict(list)
+    for point in points:
+        by_job[point.work.step.job].append(point)
+    rates = {}
+    for job, own in by_job.items():
+        if len(own) == 1 or not any(one.work.inputs or job == "pack.run" for one in own):
+            rates[job] = _fit_start(own, cores)
+        else:
+            rates |= _fit_job(job, own, cores, terms)
+    return rates
+
+
+def _fit_start(points: Sequence[Point], cores: int) -> Rate:
+    """Return the rate of a job whose time is that of its networks and of its start, such as a training."""
+    seconds = (one.measured["seconds"] - one.network_seconds / min(one.work.workers, cores) for one in points)
+    return Rate(start=round(max(0, mean(seconds)), 1))
+
+
+def _fit_job(job: str, points: Sequence[Point], cores: int, terms: Sequence[str]) -> dict[str, Rate]:
+    rows = [
+        {(job, "start"): one.work.jobs}
+        | {
+            (key, term): n
+            for key, amounts in one.work.amounts
+            for term, n in zip(_TERMS, amounts, strict=True)
+            if n and term in terms
+        }
+        for one in points
+    ]
+    columns = sorted(set().union(*rows))
+    totals = np.array([one.measured["core_seconds"] - one.measured["warm_up_seconds"] for one in points])
+    targets = np.maximum(0, totals - [one.network_seconds for one in points])
+    matrix = np.array([[row.get(column, 0) for column in columns] for row in rows]) / totals[:, None]
+    values = defaultdict[str, dict[str, float]](dict)
+    for (key, term), value in zip(columns, nnls(matrix, targets / totals)[0], strict=True):
+        values[key][term] = value
+    largest, own = max(points, key=lambda one: one.work.records), values[job]
+    records = max(1, largest.work.records)
+    own["serial"] = max(0, largest.measured["serial_seconds"] - own["start"] * largest.work.jobs) / records
+    own["warm_up"] = median(one.measured["warm_up_seconds"] for one in points) / cores
+    own["kept"] = largest.measured["kept"] / largest.measured["records"] if largest.work.inputs else 1
+    _fit_bytes(job, points, values)
+    return {
+        key: Rate(**{name: float(f"{one:.3g}") for name, one in some.items()}) for key, some in values.items()
+    }
+
+
+def _fit_bytes(job: str, points: Sequence[Point], values: dict[str, dict[str, float]]) -> None:
+    """Add the bytes per record of a job and its parts, beside a fixed size for the previews."""
+    keys = [key for key in values if key == job or key.endswith(("+thumbnails", "+ask", "+copies"))]
+    counts = [[one.work.jobs, *(dict(one.work.amounts).get(key, [0])[0] for key in keys)] for one in points]
+    totals = np.array([one.measured["bytes"] for one in points])
+    targets = np.maximum(0, totals - [one.work.bytes for one in points])
+    found = nnls(np.array(counts) / totals[:, None], targets / totals)[0]
+    for key, size in zip(keys, found[1:], strict=True):
+        values[key]["bytes"] = size
