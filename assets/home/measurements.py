@@ -58,6 +58,7 @@ class Measurement(BaseModel, frozen=True):
     worker_seconds: _Amount
     warm_up_seconds: _Amount
     gpu_seconds: _Amount
+    cold_workers: _Amount
 
     @property
     def core_seconds(self) -> float:
@@ -78,16 +79,18 @@ def store_measurement(
             return
         folders = (one for key in asset.records_from or asset.inputs[:1] for one in place.upstream[key])
         is_first = asset.inputs[0].startswith("raw/") if asset.inputs else False
-        inputs = () if is_first else filter(None, map(project.find_manifest, folders))
+        inputs = filter(None, map(project.find_manifest, folders))
         measurement = Measurement(
             hardware=describe_hardware(),
             code_version=asset.code_version(project.recipe),
             partition=place.partition,
+            # A listing of archives does not know their records.
             records=sum(one.counts.kept for one in inputs) or manifest.counts.total,
             kept=manifest.counts.kept,
             kilobytes=_read_mean_kilobytes(place.folder) if is_first else None,
             bytes=sum(file.bytes for file in storage.list_files(place.folder)),
             seconds=seconds,
+            cold_workers=meter.cold_workers,
             **{name: value for name, value in vars(meter).items() if name.endswith("_seconds")},
         )
         path = _locate(project.home, asset) / f"{Path(place.folder).parent.name}.json"

@@ -27,6 +27,7 @@ _SHORT = [
     "benchmarks.scenes.limit=1",
     "overview=false",
 ]
+_COLUMNS = "{turns: conversations, images: image}"
 _CURATION = "t2i/*,understanding/*,edit/*,subject/*,video/*,text/*,thinking/*,web/*"
 
 
@@ -70,7 +71,7 @@ def list_settings(run: FamilyRun, work: Path) -> list[str]:
         *(f"sources.{name}.shard_records={count}" for name, count in run.counts.items()),
         *(f"sources.{name}.count={count * cores}" for name, count in run.counts.items()),
         f"sources.web={{kind: pages, uri: {folder}/pages}}",
-        f"sources.understanding={{kind: llava_onevision, uri: {folder}/dialogues}}",
+        f"sources.understanding={{kind: table, uri: {folder}/dialogues, columns: {_COLUMNS}}}",
         *["curation.understanding.text_rich={}"] * run.reads_text,
     ]
 

@@ -102,7 +102,7 @@ def measure_run(options: list[str], home: Path, selection: str = SELECTION) -> d
         one, end = Measurement.model_validate_json(path.read_bytes()), path.stat().st_mtime
         row = assets[key := path.parent.relative_to(root).as_posix()]
         for name, value in (one.model_dump() | {"jobs": 1, "core_seconds": one.core_seconds}).items():
-            if name.endswith("seconds") or name in ("jobs", "records", "kept"):
+            if name.endswith("seconds") or name in ("jobs", "records", "kept", "cold_workers"):
                 row[name] = round(row[name] + value, 2)
         during = [sample for sample in samples if end - one.seconds <= sample[0] <= end + 0.5]
         row["driver_mib"] = max([row["driver_mib"], *(sample[1] for sample in during)])

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from statistics import mean, median
+from statistics import mean
 from typing import NamedTuple
 
 import numpy as np
@@ -61,7 +61,12 @@ def _fit_job(job: str, points: Sequence[Point], cores: int, terms: Sequence[str]
     ]
     columns = sorted(set().union(*rows))
     totals = np.array([one.measured["core_seconds"] - one.measured["warm_up_seconds"] for one in points])
-    targets = np.maximum(0, totals - [one.network_seconds for one in points])
+    separated = [
+        one.measured["warm_up_seconds"] / cores for one in points if not one.measured["cold_workers"]
+    ]
+    warm_up = mean(separated or [0])
+    known = [one.network_seconds + warm_up * one.measured["cold_workers"] for one in points]
+    targets = np.maximum(0, totals - known)
     matrix = np.array([[row.get(column, 0) for column in columns] for row in rows]) / totals[:, None]
     values = defaultdict[str, dict[str, float]](dict)
     for (key, term), value in zip(columns, nnls(matrix, targets / totals)[0], strict=True):
@@ -69,7 +74,7 @@ def _fit_job(job: str, points: Sequence[Point], cores: int, terms: Sequence[str]
     largest, own = max(points, key=lambda one: one.work.records), values[job]
     records = max(1, largest.work.records)
     own["serial"] = max(0, largest.measured["serial_seconds"] - own["start"] * largest.work.jobs) / records
-    own["warm_up"] = median(one.measured["warm_up_seconds"] for one in points) / cores
+    own["warm_up"] = warm_up
     own["kept"] = largest.measured["kept"] / largest.measured["records"] if largest.work.inputs else 1
     _fit_bytes(job, points, values)
     return {

@@ -41,6 +41,8 @@ class Meter:
     """The additional CPU time of each worker's first unit, in which it imports modules and loads models."""
     gpu_seconds: float = 0
     """The time for which work units had a GPU, without the warm-up."""
+    cold_workers: int = 0
+    """The number of workers whose warm-up is part of `worker_seconds`, because none did a second unit."""
     is_partial: bool = False
     """Whether the job resumed, or reused earlier results, so that the times cover only some records."""
 
@@ -51,7 +53,8 @@ class Meter:
         """
         first = {unit.process: number for number, unit in reversed(list(enumerate(units)))}
         warm = [unit for number, unit in enumerate(units) if first[unit.process] != number and unit.size]
-        warm = warm or list(units)
+        if not warm:
+            warm, self.cold_workers = list(units), max(self.cold_workers, len(first))
         scale = sum(unit.size for unit in units) / max(1, sum(unit.size for unit in warm))
         total = sum(unit.core_seconds for unit in units)
         steady = min(total, scale * sum(unit.core_seconds for unit in warm))

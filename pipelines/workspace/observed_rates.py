@@ -45,10 +45,11 @@ def observe_rates(asset: JobAsset, measurements: Sequence[Measurement], rate: Ra
         return mean((total - start) / records for total, start, records in totals)
 
     start = max(rate.start, _START_SECONDS)
+    warm_up = rate.warm_up * mean(one.cold_workers for one in usable)
     return Observed(
         kept=extrapolate(lambda one: one.kept),
         bytes=extrapolate(lambda one: one.bytes, _PREVIEW_BYTES),
-        core_seconds=extrapolate(lambda one: one.driver_seconds + one.worker_seconds, start),
+        core_seconds=extrapolate(lambda one: one.driver_seconds + one.worker_seconds, start + warm_up),
         serial_seconds=extrapolate(lambda one: one.serial_seconds, 2 * start),
         gpu_seconds=extrapolate(lambda one: one.gpu_seconds),
     )

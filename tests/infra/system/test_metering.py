@@ -17,7 +17,7 @@ def test_without_later_units_nothing_counts_as_warm_up():
     meter = Meter()
     meter.add_units([])
     meter.add_units([UnitTime(1, 9, 0, 10)])
-    assert (meter.worker_seconds, meter.warm_up_seconds) == (9, 0)
+    assert (meter.worker_seconds, meter.warm_up_seconds, meter.cold_workers) == (9, 0, 1)
 
 
 def test_times_outside_a_step_reach_no_meter():
