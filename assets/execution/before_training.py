@@ -21,7 +21,7 @@ from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.corrections.settings import CORRECTED_IMAGES
 from nextscale.jobs.evaluate.settings import CAPTIONS
 from nextscale.jobs.tokenize.tokenizer.settings import Level
-from nextscale.jobs.train.readings import report_readings, size_stage
+from nextscale.jobs.train.readings import describe_cap, report_readings, size_stage
 from nextscale.jobs.train.settings import Previews
 
 PREVIEW_JOB = "nextscale.jobs.evaluate.watched:run"
@@ -88,7 +88,8 @@ def describe_data(place: Place, locator: Locator, captioned: list[str]) -> Itera
     if readings := report_readings(name, stage, figures):
         yield from (data, *readings.lines, *(f"warning: {line}" for line in readings.warnings))
     else:
-        yield f"{data}; {passes:,.1f} epochs"
+        lines, warnings = describe_cap(name, stage, figures)
+        yield from (f"{data}; {passes:,.1f} epochs", *lines, *(f"warning: {line}" for line in warnings))
     yield from _warn_of_few_texts(packs, passes)
     yield from _name_contact_sheet(recipe, name, packs)
     if captioned and "tokens/t2i" in packs.upstream:

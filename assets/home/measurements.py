@@ -22,6 +22,7 @@ from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.infra.config.settings import dagster_home
 from nextscale.infra.errors import UserError
+from nextscale.infra.families import families_with_records
 from nextscale.infra.files import storage
 from nextscale.infra.hardware.machines import describe_hardware
 from nextscale.infra.outputs.catalogue import CATALOGUE
@@ -48,8 +49,10 @@ class Measurement(BaseModel, frozen=True):
     records: _Amount
     """The number of records that the job read."""
     kept: _Amount
-    kilobytes: _Amount | None = None
-    """The mean size of a record. Only the first stage of a family with images knows it."""
+    sizes: dict[str, _Amount] = {}
+    """The records' means, by the keys of the recipe's `expected`. Only a family's first stage has them."""
+    is_partial: bool = False
+    """Whether the job resumed or reused results, so that the times and bytes cover only some records."""
     bytes: _Amount
     seconds: _Amount
     """The wall-clock time."""
@@ -71,29 +74,37 @@ def store_measurement(
 ) -> None:
     """Store the measurement of an output that has just been built. A failure to do so is ignored.
 
-    Only a partition's first, uninterrupted build counts, because later ones profit from caches.
+    Only a partition's first build is timed, because later ones profit from caches. A later build with the
+    same settings only updates the fraction of the records that is kept.
     """
     asset = place.asset
-    with suppress(OSError, UserError):
-        if meter.is_partial or list_other_outputs(asset.folder(project.home, place.partition, ""), place):
-            return
+    with suppress(OSError, UserError, ValidationError):
         folders = (one for key in asset.records_from or asset.inputs[:1] for one in place.upstream[key])
         is_first = asset.inputs[0].startswith("raw/") if asset.inputs else False
         inputs = filter(None, map(project.find_manifest, folders))
+        # A listing does not count the records inside archives. The job does, except for videos.
+        unlisted = 0 if is_first and asset.family in families_with_records("video") else manifest.counts.total
         measurement = Measurement(
             hardware=describe_hardware(),
             code_version=asset.code_version(project.recipe),
             partition=place.partition,
-            # A listing of archives does not know their records.
-            records=sum(one.counts.kept for one in inputs) or manifest.counts.total,
+            records=sum(one.counts.kept for one in inputs) or unlisted,
             kept=manifest.counts.kept,
-            kilobytes=_read_mean_kilobytes(place.folder) if is_first else None,
+            sizes=_read_mean_sizes(place.folder) if is_first else {},
+            is_partial=meter.is_partial,
             bytes=sum(file.bytes for file in storage.list_files(place.folder)),
             seconds=seconds,
             cold_workers=meter.cold_workers,
             **{name: value for name, value in vars(meter).items() if name.endswith("_seconds")},
         )
         path = _locate(project.home, asset) / f"{Path(place.folder).parent.name}.json"
+        if list_other_outputs(asset.folder(project.home, place.partition, ""), place):
+            first = Measurement.model_validate_json(storage.read_bytes(str(path), _MAX_FILE_BYTES))
+            if first.code_version != measurement.code_version or not measurement.records:
+                return
+            measurement = first.model_copy(
+                update={"kept": first.records * measurement.kept / measurement.records}
+            )
         storage.publish_bytes(str(path), measurement.model_dump_json().encode())
 
 
@@ -118,11 +129,16 @@ def _locate(home: str, asset: JobAsset) -> Path:
     return Path(dagster_home(home), "measurements", asset.key)
 
 
-def _read_mean_kilobytes(folder: str) -> float | None:
-    """Return the mean of a catalogue's column `bytes` in kB, or None if there is no such column."""
+def _read_mean_sizes(folder: str) -> dict[str, float]:
+    """Return the mean kB and megapixels of a catalogue's images, and the fraction of them with a caption."""
     with storage.open_input(storage.join(folder, CATALOGUE)) as stream:
-        parquet = pq.ParquetFile(stream)
-        if "bytes" not in parquet.schema_arrow.names:
-            return None
-        mean: float | None = pc.mean(parquet.read(["bytes"])["bytes"]).as_py()
-    return mean and mean / 1e3
+        parquet, names = pq.ParquetFile(stream), ["bytes", "width", "height", "caption"]
+        if not set(names) <= set(parquet.schema_arrow.names):
+            return {}
+        table = parquet.read(names).filter(pc.field("width").is_valid())
+    columns = {
+        "kilobytes": pc.divide(table["bytes"], 1e3),
+        "megapixels": pc.multiply(pc.divide(table["width"], 1e6), table["height"]),
+        "captioned": table["caption"].is_valid(),
+    }
+    return {name: pc.mean(column).as_py() for name, column in columns.items()} if len(table) else {}

@@ -35,6 +35,7 @@ _MIN_SHARE, _MAX_TIME_RATIO, _MAX_BYTES_RATIO = 0.05, 2, 1.3
 REAL_DINO = {"curation.t2i.main_subject.encoder": "facebook/dinov2-small"}
 REAL_AUTOENCODER = {"tokenizer.autoencoder": "stabilityai/sd-vae-ft-mse"}
 _NO_CROPS = {"curation.t2i.main_subject.crop": False}  # The stand-in finds no subjects.
+_PLAIN = _NO_CROPS | {"curation.t2i.altered_copies": None}
 
 
 class Run(NamedTuple):
@@ -50,9 +51,8 @@ FITTED = {
     "large_300": Run(PhotoSet(300, (6, 12)), _NO_CROPS),
     "real_small": Run(PhotoSet(600, (0.02, 0.06)), REAL_DINO),
     "real_large": Run(PhotoSet(106, (0.3, 4.5)), REAL_DINO),
-    "captioned_400": Run(
-        PhotoSet(400, (0.8, 1.6), True, 97), _NO_CROPS | {"curation.t2i.altered_copies": None}
-    ),
+    "captioned_400": Run(PhotoSet(400, (0.8, 1.6), True, 97), _PLAIN),
+    "captioned_1500": Run(PhotoSet(1500, (0.02, 0.06), True), _PLAIN | {"tokens.views.count": 18}),
     "small_20000": Run(PhotoSet(20_000, (0.02, 0.06)), _NO_CROPS),
 }
 CHECKED = {
@@ -115,8 +115,13 @@ class Bench:
         measured, (recipe, fit, settings) = self.measure(name), self.list_arguments(name)
         rows, home = measured["assets"], str(self._work / "home")
         resolved = draft_with_fit(home, recipe, settings, fit).recipe
-        jobs = {one.step.key: one.step.job for one in recipe_work(resolved, Rates())}
-        free = {jobs[key]: Rate(kept=row["kept"] / (row["records"] or 1)) for key, row in rows.items()}
+        free = {}
+        for work in (one for one in recipe_work(resolved, Rates()) if one.step.key in rows):
+            if any(key.startswith("raw/") for key in work.step.inputs):  # A video gives several clips.
+                rows[work.step.key]["records"] = work.inputs
+            free[work.step.job] = Rate(
+                kept=rows[work.step.key]["kept"] / (rows[work.step.key]["records"] or 1)
+            )
         free[_CROP] = Rate(kept=measured.get("cropped", 0) / rows["t2i/captioned"]["records"], growth=growth)
         works = recipe_work(resolved, Rates(jobs=free))
         return [Point(one, rows[one.step.key]) for one in works if one.step.key in rows]

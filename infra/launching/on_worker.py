@@ -47,6 +47,7 @@ def run_on_worker(job: str, spec: JobSpec[Any], report: Reporter) -> Manifest:
     meter.driver_seconds += remote.driver_seconds
     meter.worker_seconds += remote.worker_seconds
     meter.warm_up_seconds += remote.warm_up_seconds
+    meter.cold_workers += remote.cold_workers
     meter.is_partial |= remote.is_partial
     for line in messages.splitlines():
         deliver(line, report)

@@ -42,7 +42,10 @@ class Meter:
     gpu_seconds: float = 0
     """The time for which work units had a GPU, without the warm-up."""
     cold_workers: int = 0
-    """The number of workers whose warm-up is part of `worker_seconds`, because none did a second unit."""
+    """The number of workers whose warm-up is still part of `worker_seconds`.
+
+    A warm-up can be told from the work only if some worker has done a second unit.
+    """
     is_partial: bool = False
     """Whether the job resumed, or reused earlier results, so that the times cover only some records."""
 

@@ -97,7 +97,6 @@ def describe_usage(
     wanted: Mapping[str, float],
     mixture: Mapping[str, float],
     rebalancing: Rebalancing,
-    is_capped: bool = False,
 ) -> Usage:
     """Summarise how packs with the `wanted` tokens of each portion use the `available` ones."""
     shares = {name: tokens / sum(wanted.values()) for name, tokens in wanted.items()}
@@ -109,7 +108,6 @@ def describe_usage(
         limited=[name for name in own if gains[name] < 0.999 * max(gains.values())],
         repeats={name: wanted[name] / available[name] for name in own},
         mean_repeats=sum(wanted[name] for name in own) / sum(available[name] for name in own),
-        is_capped=is_capped,
     )
 
 

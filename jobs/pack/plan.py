@@ -56,6 +56,9 @@ WINDOW_DOCUMENTS = 1 << 18
 It bounds a worker's memory to about 100 MB.
 """
 
+_SHORT_DOCUMENT_TOKENS = 128
+"""The length of a short document, from which the most documents in limited packs are estimated."""
+
 LEFT_OUT = 0.1
 """The fraction of the available tokens that a mixture may leave unused before a warning is logged."""
 
@@ -86,6 +89,8 @@ class Request:
     scarce: ScarceFamilies = field(default_factory=ScarceFamilies)
     """The result of `packing.min_held_out`. The families that it leaves out are not in `mixture`."""
     rebalancing: Rebalancing | None = None
+    stage: str = ""
+    """The stage's name, which chooses the subset of the documents if there is a `packing.max_packs`."""
 
     @property
     def choice(self) -> Choice:
@@ -99,7 +104,9 @@ class Request:
         # This is exact only for documents of equal length, which is good enough for sizing the windows.
         if self.packing.repeat_scarce:
             weights = self.mixture.weights.values()
-            return math.ceil(sum(self.documents.values()) * sum(weights) / min(weights))
+            documents = sum(self.documents.values())
+            room = (self.packing.max_packs or math.inf) * self.packing.max_tokens / _SHORT_DOCUMENT_TOKENS
+            return math.ceil(min(documents * sum(weights) / min(weights), max(documents, room)))
         often = dict.fromkeys(self.documents, 1)
         for name in self.mixture.weights:
             family = str(self.mixture[name].family)
@@ -121,6 +128,8 @@ class Plan:
     listed: list[Receipt]
     usage: Usage | None = None
     """How the packs use each portion, if the request has `rebalancing`."""
+    capped: float = 0
+    """The fraction of the mixture's tokens that `packing.max_packs` leaves out."""
 
 
 def make_plan(request: Request, output: Output, report: Reporter, resources: Resources) -> Plan:
@@ -144,6 +153,7 @@ def make_plan(request: Request, output: Output, report: Reporter, resources: Res
         len(groups),
         tuple(request.mixture.weights),
         request.dialogue,
+        request.stage if packing.max_packs else "",
     )
     # Store the label and the group of every token file, for the units that see records from all files.
     rows = [{"label": file.label, "group": n} for n, files in enumerate(groups) for file in files]
@@ -156,7 +166,7 @@ def make_plan(request: Request, output: Output, report: Reporter, resources: Res
     own = Limits(limits.tokens, np.inf if packing.packer == "fixed_length" else limits.cost)
     most = own if packing.oversize == "reject" else Limits(limits.tokens, np.inf)
     steps.do("measure", windows, partial(measure, context=context, limits=most))
-    cuts, usage = _cuts(request, context, report)
+    cuts, usage, capped = _cuts(request, context, report)
     work = partial(
         assign,
         context=context,
@@ -173,7 +183,7 @@ def make_plan(request: Request, output: Output, report: Reporter, resources: Res
         raise UserError(f"{first_packs[-1]} packs are too many to number", request.place, "Raise max_tokens")
     publish_chunks(output, FIRST_PACKS, [first_packs.astype("<i8").tobytes()])
     listed = steps.do("catalogue", windows, partial(list_documents, context=context, first_packs=first_packs))
-    return Plan(context, limits, groups, sum(packs), sum(held_out_packs), scattered, listed, usage)
+    return Plan(context, limits, groups, sum(packs), sum(held_out_packs), scattered, listed, usage, capped)
 
 
 def _limits(request: Request, scattered: Sequence[Receipt]) -> Limits:
@@ -200,10 +210,13 @@ def _limits(request: Request, scattered: Sequence[Receipt]) -> Limits:
     return Limits(request.packing.max_tokens, request.packing.fill * request.packing.max_tokens * mean)
 
 
-def _cuts(request: Request, context: Context, report: Reporter) -> tuple[tuple[Cut, ...], Usage | None]:
+def _cuts(
+    request: Request, context: Context, report: Reporter
+) -> tuple[tuple[Cut, ...], Usage | None, float]:
     """Decide how often the documents of each data subset are packed, to match the mixture's weights.
 
-    If many tokens are left unused, log which subset is too scarce.
+    If many tokens are left unused, log which subset is too scarce. The last value of the result is
+    `Plan.capped`.
 
     Raises:
         UserError: a subset of the mixture has no document that can be packed.
@@ -222,15 +235,12 @@ def _cuts(request: Request, context: Context, report: Reporter) -> tuple[tuple[C
             f"{scarce} is scarce: the mixture uses {used:.0%} of the tokens. Lower its weight, or set {more}"
         )
     capped = cap_tokens(wanted, packing)
-    if is_capped := capped != wanted:
-        fraction = sum(capped.values()) / sum(wanted.values())
-        report.log(f"packing.max_packs is {packing.max_packs:,}, which holds {fraction:.1%} of the mixture")
     cuts = tuple(
         make_cut(context, number, ranges, capped[name])
         for number, (name, ranges) in enumerate(tokens.items())
     )
-    rebalancing = request.rebalancing
-    return cuts, describe_usage(sums, capped, weights, rebalancing, is_capped) if rebalancing else None
+    usage = describe_usage(sums, capped, weights, request.rebalancing) if request.rebalancing else None
+    return cuts, usage, 1 - sum(capped.values()) / sum(wanted.values())
 
 
 def _held_out_windows(share: float, scattered: Sequence[Receipt], windows: int) -> int:

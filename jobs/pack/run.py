@@ -36,7 +36,7 @@ from nextscale.jobs.pack.portions import Mixture
 from nextscale.jobs.pack.records import Cost
 from nextscale.jobs.pack.regroup import plan_shuffle
 from nextscale.jobs.pack.scarce_families import ScarceFamilies, find_scarce_families
-from nextscale.jobs.pack.settings import _COMPOSED, USAGE, PackSettings
+from nextscale.jobs.pack.settings import _COMPOSED, CAPPED, USAGE, PackSettings
 from nextscale.jobs.pack.show import pack_fill, packer_bars
 from nextscale.jobs.pack.split import split
 from nextscale.jobs.pack.steps import Steps, receipt
@@ -76,8 +76,19 @@ def run(spec: JobSpec[PackSettings], report: Reporter) -> Manifest:
 
 
 def _link_packs(spec: JobSpec[PackSettings], folder: str, report: Reporter) -> Manifest:
-    """Give an output the files and charts of equal packs. Only a store without hard links copies them."""
+    """Give an output the files and charts of equal packs. Only a store without hard links copies them.
+
+    Raises:
+        UserError: a file is damaged. Removing a damaged output must not bring the same file back.
+    """
     manifest = read_manifest(folder)
+    found = storage._concurrently(
+        storage.sha256, (storage.join(folder, one.path) for one in manifest.files), folder
+    )
+    if damaged := [
+        one.path for one, checksum in zip(manifest.files, found, strict=True) if checksum != one.sha256
+    ]:
+        raise UserError(f"{damaged[0]} is damaged", folder, "Remove this folder, and run again")
     charts = [f"pictures/{one.uri.rpartition('/')[2]}" for one in storage.list_files(f"{folder}/pictures")]
     storage._concurrently(
         lambda path: storage.copy(storage.join(folder, path), storage.join(spec.output, path)),
@@ -126,6 +137,7 @@ def make_request(
         dialogue=settings.model.text_tokenizer if settings.dialogue else None,
         place=f"packing of stage {settings.stage_name!r}",
         rebalancing=settings.rebalancing,
+        stage=settings.stage_name,
     )
     if not settings.packing.min_held_out:
         return request
@@ -163,7 +175,7 @@ def _pack(spec: JobSpec[PackSettings], output: Output, report: Reporter) -> Rece
     counts = sum((listed.counts for listed in plan.listed), Counts())
     if not counts.kept:
         reasons = ", ".join(f"{n} {reason}" for reason, n in counts.rejected.items())
-        fix = "Raise max_tokens"
+        fix = "Raise max_packs" if plan.capped else "Raise max_tokens"
         if "forgotten" in counts.rejected:
             fix = "All documents that fit in a pack were forgotten: remove the stage, or add data"
         raise UserError(f"no document can be packed: {reasons}", request.place, fix)
@@ -189,6 +201,7 @@ def _pack(spec: JobSpec[PackSettings], output: Output, report: Reporter) -> Rece
     }
     figures |= request.scarce.to_metadata() if request.packing.min_held_out else {}
     figures |= {USAGE: plan.usage.model_dump()} if plan.usage else {}
+    figures |= {CAPPED: plan.capped} if plan.capped else {}
     return receipt(_ALL, *files, counts=counts, **figures)
 
 

@@ -22,6 +22,9 @@ LEFT_OUT = "left_out"
 USAGE = "usage"
 """The key of the `Usage` in the manifest of packs. Only the packs of a stage with `readings` have it."""
 
+CAPPED = "capped"
+"""The key in the manifest of packs with the fraction of the tokens that `max_packs` left out, if any."""
+
 
 class Portion(Section):
     """A subset of documents with its own weight in the mixture. An omitted condition matches everything."""
@@ -100,16 +103,16 @@ class Packing(Section):
     repeat_scarce: bool = False
     """Whether to repeat scarce subsets as often as needed to pack every document, instead of `repeats`."""
     max_packs: int | None = Field(default=None, ge=1, exclude_if=is_none)
-    """The approximate number of training packs after which the remaining documents are left out.
+    """The approximate maximum number of training packs. Null: no limit.
 
-    The mixture keeps its proportions. A fit sets this to the number of packs that the stage can read, so
-    raise it if you train for longer. Null: no limit.
+    If there is more data, a random subset with the mixture's proportions is packed. A fit sets this to the
+    number of packs that the stage can read.
     """
     compact: bool = Field(default=False, exclude_if=not_)
-    """Whether to store each view of an image only once.
+    """Whether to avoid storing the same codes twice, in two ways.
 
-    The copies of a repeated document then divide its `tokens.views` among them. A stage whose packs would
-    equal those of the previous stage gets hard links to that stage's files.
+    The copies of a repeated document divide its `tokens.views` among them. A stage whose packs would equal
+    those of the previous stage gets hard links to that stage's files.
     """
     min_balance: float = Field(default=0.8, ge=0, le=1)
     """The minimum load balance, below which a check fails.
@@ -138,8 +141,6 @@ class Usage(Section):
     """How often the packs hold the average record of each portion that is not fixed."""
     mean_repeats: float
     """The mean of `repeats`, weighted by each portion's tokens."""
-    is_capped: bool = Field(default=False, exclude_if=not_)
-    """Whether `packing.max_packs` has left tokens out."""
 
 
 class PackSettings(Section):

@@ -25,12 +25,12 @@ from nextscale.jobs.common.formats.schemas import (
 from nextscale.jobs.common.formats.token_readers import damage_named
 from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.pack.assign import number_packs, read_places
+from nextscale.jobs.pack.divided_views import take_copies
 from nextscale.jobs.pack.exchange import publish_chunks, read_records
 from nextscale.jobs.pack.inputs import TokenFile, group
 from nextscale.jobs.pack.records import PLACE, Ints, Records, join
 from nextscale.jobs.pack.sorting import order_of
 from nextscale.jobs.pack.steps import Context, receipt
-from nextscale.jobs.pack.view_shares import take_copies
 
 UNIT_BYTES = 128 << 20
 """The maximum stored size, in bytes, of the token files that one work unit splits.

@@ -38,6 +38,8 @@ class Context:
     """The names of the data subsets (portions) in the stage's mixture, in order."""
     dialogue: str | None = None
     """The text tokenizer whose chat markers turn documents into dialogues, or None to pack them unchanged."""
+    subset: str = ""
+    """A name that selects another order of the cut keys, so that stages can pack independent subsets."""
 
     def window_of(self, ids: Keys) -> Ints:
         """Return the index of the random subset (window) that each document falls in, by hashing its id."""
@@ -50,7 +52,7 @@ class Context:
         If only part of a data subset is needed, the documents with the lowest hashes (cut keys) are used.
         This order is independent of the order of the documents in packs.
         """
-        return shuffle_keys(ids, make_salt(self.seed, "mixture"))
+        return shuffle_keys(ids, make_salt(self.seed, f"mixture{self.subset}"))
 
 
 class Steps:

@@ -10,7 +10,7 @@ from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from typing import Any
 
-from nextscale.jobs.pack.settings import USAGE, Usage
+from nextscale.jobs.pack.settings import CAPPED, USAGE, Usage
 from nextscale.jobs.train.settings import Readings, Stage
 
 _ROUNDING = 1.1
@@ -57,13 +57,25 @@ def report_readings(name: str, stage: Stage, packs: Mapping[str, Any]) -> Readin
     # On very little data, the recipe's own `min_steps` asks for more readings, which is no surprise.
     slack = max(1.0, readings.min_steps / wanted) * _ROUNDING
     overfitted = {family: one for family, one in times.items() if one > slack * readings.get_limit(family)}
-    warnings = list(_warn(name, stage, readings, overfitted))
-    if usage.is_capped and epochs > _ROUNDING:
-        warnings.append(
-            f"{name} reads its packs {_format(epochs)} times, although stages.{name}.packing.max_packs "
-            f"has left data out. To pack all of it: --set stages.{name}.packing.max_packs=null"
-        )
-    return ReadingReport(steps, times, lines, warnings)
+    cap_lines, cap_warnings = describe_cap(name, stage, packs)
+    warnings = [*_warn(name, stage, readings, overfitted), *cap_warnings]
+    return ReadingReport(steps, times, lines + cap_lines, warnings)
+
+
+def describe_cap(name: str, stage: Stage, packs: Mapping[str, Any]) -> tuple[list[str], list[str]]:
+    """Return the lines and the warnings about data that a stage's `packing.max_packs` has left out.
+
+    The stage gets a warning if it repeats its packs, or if its length is given in passes over the data.
+    """
+    if CAPPED not in packs:
+        return [], []
+    key = f"stages.{name}.packing.max_packs"
+    epochs = (size_stage(stage, packs).steps - stage.resumed_steps) * stage.packs_per_step / packs["packs"]
+    left_out = f"{key} leaves out {packs[CAPPED]:.0%} of the mixture's tokens"
+    if epochs <= _ROUNDING and not stage.epochs:
+        return [f"{left_out}, for which the stage has no steps"], []
+    fix = f"To use them: --set {key}=null, which trains this stage from its first step"
+    return [], [f"{left_out}, and the stage reads the rest {_format(epochs)} times. {fix}"]
 
 
 def _describe_bound(key: str, steps: int, wanted: int) -> str:

@@ -159,6 +159,7 @@ def plan(
         cluster = fill_in_cluster(
             Cluster(cpus, gpus, speed, cpu_price, gpu_price), workspace.home, runs, write_speed
         )
+        cluster = replace(cluster, has_measured_gpus=speed == describe_this_machine(workspace.home).tflops)
         rows, took = [estimate(work, cluster, rates) for work in works], _read_actual_seconds(workspace)
         rows = rows if tflops else _apply_measured_times(workspace, rows, works, took, cluster)
         by_run = _estimate_runs(workspace, rows, cluster, rates, memory.hardware if memory else None)
@@ -167,7 +168,7 @@ def plan(
     warnings += [line for one in readings.values() for line in one.warnings]
     if _is_this_machine(cluster, workspace):
         warnings += warn_about_space(
-            workspace.home, {one.asset: one.bytes for one in rows if one.asset not in took}
+            workspace, works, {one.asset: 1 for one in rows if one.asset not in took}
         )
     slowest = _list_slowest(rows, works)
     if as_json:
@@ -356,7 +357,8 @@ def _apply_measured_times(
     took: Mapping[str, float],
     cluster: Cluster,
 ) -> list[Estimate]:
-    """Give finished packs, trainings and evaluations their measured times, if the plan is for that run.
+    """Give finished packs, trainings and evaluations their measured times, if the plan is for their own
+    machine and data.
 
     The other assets have measured rates, which also apply to other amounts of data.
     """

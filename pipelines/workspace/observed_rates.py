@@ -9,6 +9,7 @@ from nextscale.assets.home.measurements import Measurement
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import SEPARATOR
 from nextscale.jobs.plan.estimate.rates import Observed, Rate
+from nextscale.jobs.plan.estimate.settings import Records
 
 MIN_RECORDS = 100
 """The number of records per output below which nothing is extrapolated."""
@@ -16,11 +17,20 @@ MIN_RECORDS = 100
 MAX_SIZE_RATIO = 1.5
 """The factor by which the planned records' mean size may differ from that of the measured ones."""
 
-_START_FACTOR = 3
-"""A time or a size is extrapolated only if it is this many times its fixed part, which is uncertain."""
+MAX_CAPTIONED_DIFFERENCE = 0.2
+"""The amount by which the planned fraction of images with captions may differ from the measured one."""
 
-_START_SECONDS, _PREVIEW_BYTES = 1.0, 150e3
-"""The least fixed time of an output, and the usual size of its previews and its manifest."""
+_START_FACTOR = 3
+"""The factor by which a measured time or size must exceed its fixed part to be scaled to other records.
+
+The fixed part, such as the start-up time, is only estimated. Its error would otherwise be scaled too.
+"""
+
+_START_SECONDS = 1.0
+"""The least fixed time of an output."""
+
+_PREVIEW_BYTES = 150e3
+"""The usual size of an output's previews and manifest."""
 
 
 def observe_rates(asset: JobAsset, measurements: Sequence[Measurement], rate: Rate) -> Observed | None:
@@ -28,7 +38,7 @@ def observe_rates(asset: JobAsset, measurements: Sequence[Measurement], rate: Ra
 
     Every resolution level has the same weight. `rate` is the job's shipped rate.
     """
-    usable = [one for one in measurements if one.records >= MIN_RECORDS]
+    usable = [one for one in measurements if one.records >= MIN_RECORDS and one.kept and not one.is_partial]
     levels = [
         [one for one in usable if level is None or str(one.partition).endswith(f"{SEPARATOR}{level}")]
         for level in asset.levels or (None,)
@@ -55,9 +65,15 @@ def observe_rates(asset: JobAsset, measurements: Sequence[Measurement], rate: Ra
     )
 
 
-def find_other_size(measurements: Sequence[Measurement], kilobytes: float) -> float | None:
-    """Return the mean kB of the measured records if it differs much from the planned size, or else None."""
-    if not (sized := [(one.kilobytes, one.records) for one in measurements if one.kilobytes]):
-        return None
-    measured = sum(size * records for size, records in sized) / sum(records for _, records in sized)
-    return None if measured / MAX_SIZE_RATIO <= kilobytes <= measured * MAX_SIZE_RATIO else measured
+def find_other_sizes(measurements: Sequence[Measurement], planned: Records) -> dict[str, float]:
+    """Return the measured records' mean sizes if any differs much from the planned one, or else none."""
+    sized = [one for one in measurements if one.sizes.keys() == {"kilobytes", "megapixels", "captioned"}]
+    if not (sized and planned.kilobytes):
+        return {}
+    records = sum(one.records for one in sized)
+    means = {name: sum(one.sizes[name] * one.records for one in sized) / records for name in sized[0].sizes}
+    is_alike = abs(means["captioned"] - planned.captioned) <= MAX_CAPTIONED_DIFFERENCE and all(
+        means[name] / MAX_SIZE_RATIO <= getattr(planned, name) <= means[name] * MAX_SIZE_RATIO
+        for name in ("kilobytes", "megapixels")
+    )
+    return {} if is_alike else means

@@ -72,18 +72,19 @@ def _observe_assets(
     """Return the measured rates of the assets whose work is proportional to their records, by key."""
     from nextscale.assets.graph import job_assets
     from nextscale.assets.home.measurements import read_measurements
-    from nextscale.pipelines.workspace.observed_rates import find_other_size, observe_rates
+    from nextscale.pipelines.workspace.observed_rates import find_other_sizes, observe_rates
 
     observed, other_sizes = {}, set[str]()
     for asset in job_assets(recipe):
         if not (asset.group.startswith("curation") or asset.group == "tokens") or asset.family in other_sizes:
             continue
         found, source = read_measurements(home, asset, recipe), sources.get(asset.family)
-        if source and source.kilobytes and (size := find_other_size(found, source.kilobytes)):
+        if source and (sizes := find_other_sizes(found, source)):
             other_sizes.add(asset.family)
+            options = " ".join(f"--set expected.{asset.family}.{key}={one:.3g}" for key, one in sizes.items())
             notes.append(
-                f"the home's measurements of {asset.family} are not used: its records had {size:,.0f} kB, "
-                f"and the planned ones have {source.kilobytes:,.0f} kB (expected.{asset.family}.kilobytes)"
+                f"the home's measurements of {asset.family} are not used, because its records differ from "
+                f"the planned ones. To plan for records like the measured ones: {options}"
             )
         elif found:
             observed[asset.key] = observe_rates(asset, found, rates.of(_name_job(asset)))
@@ -106,12 +107,18 @@ def describe_this_machine(home: str) -> Cluster:
 def fill_in_cluster(
     cluster: Cluster, home: str, runs: int | None = None, write_speed: float | None = None
 ) -> Cluster:
-    """Return a cluster with the drops that a run would take at once, and with the home's write speed."""
+    """Return a cluster with the drops that a run would take at once, and with the home's write speed.
+
+    Raises:
+        UserError: `write_speed` is infinite or not a number.
+    """
     from nextscale.assets.execution.run_slots import MIN_RECORDS_ON_WORKER, count_local_slots, read_max_runs
     from nextscale.infra.files import storage
     from nextscale.infra.hardware.machines import count_cores, read_memory_gib
     from nextscale.jobs.plan.estimate.hours import BUCKET_SPEED, DISK_SPEED
 
+    if not math.isfinite(write_speed or 0):
+        raise UserError("must be a finite number", "--write-speed", "Give it in MB/s, such as 2000")
     memory = read_memory_gib() if 4 <= cluster.cpus == count_cores() else math.inf
     machines = math.ceil(cluster.cpus / _CORES_PER_MACHINE)
     return replace(
@@ -144,16 +151,14 @@ def estimate_seconds(workspace: Workspace, keys: Collection[str]) -> dict[str, f
         return None
 
 
-def estimate_bytes(workspace: Workspace) -> dict[str, float]:
-    """Estimate the bytes that each asset of a recipe writes. The result is empty if that is impossible."""
+def estimate_work(workspace: Workspace) -> list[Work]:
+    """Estimate the work of each asset of a home's recipe. The result is empty if that is impossible."""
     from nextscale.jobs.plan.estimate.rates import read_rates
 
     try:
-        return {
-            one.step.key: one.bytes for one in recipe_work(workspace.recipe, read_rates(), workspace.home)
-        }
+        return recipe_work(workspace.recipe, read_rates(), workspace.home)
     except UserError:
-        return {}
+        return []
 
 
 def duration(seconds: float) -> str:

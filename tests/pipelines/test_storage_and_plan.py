@@ -8,6 +8,7 @@ from pathlib import Path
 
 import pytest
 from tests.pipelines.test_image_sharing import make_photo, measure, read_images, succeed, write_photos
+from tests.pipelines.test_unified import call
 from tests.unified_inputs import STAGES, as_options, write_unified_inputs
 
 import nextscale
@@ -15,10 +16,12 @@ from nextscale.assets.execution import build, run_slots
 from nextscale.assets.home.measurements import Measurement
 from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.jobs.common.formats.token_readers import PackReader
+from nextscale.pipelines.workspace.cleanup.disk_usage import usage_of
 
 pytestmark = [pytest.mark.integration, pytest.mark.core, pytest.mark.usefixtures("ray_session")]
 
 PHOTOS, VIEWS, PACKS = 24, 6, ("--select", "packs/pretrain_large")
+SIZES = {"kilobytes": 402, "megapixels": 0.0092, "captioned": 1}
 Usage = namedtuple("Usage", "total used free")
 
 
@@ -108,30 +111,80 @@ def test_clean_keeps_the_images_that_only_the_other_family_has(home):
 def test_plan_uses_a_measurement_unless_it_is_damaged_or_foreign_or_of_other_photos(home):
     (path,) = (home / "dagster/measurements/t2i/scored").iterdir()
     own = Measurement.model_validate_json(path.read_bytes())
-    assert (own.records, own.kilobytes) == (PHOTOS, pytest.approx(402, rel=0.01))
+    assert (own.records, own.sizes) == (PHOTOS, pytest.approx(SIZES, rel=0.01))
     assert own.core_seconds > 0
     slow = own.model_copy(update={"records": 1000, "kept": 500, "worker_seconds": 3.6e6})
 
-    def plan_with(text, kilobytes=400):
+    def plan_with(text, **sizes):
         path.write_text(text)
-        found = plan(home, "--set", f"expected.t2i={{count: 1e4, kilobytes: {kilobytes}}}")
+        found = plan(home, "--set", f"expected.t2i={json.dumps(SIZES | sizes | {'count': 1e4})}")
         return round(found["assets"]["t2i/scored"]["cpu_hours"], -1), found
 
     hours, found = plan_with(slow.model_dump_json())
     assert (hours, found["assets"]["t2i/filtered"]["records"]) == (10_000, 5000)
     assert [one["asset"] for one in found["slowest"]][:1] == ["t2i/scored"]
     assert all(one["advice"] for one in found["slowest"])
-    for change in ({"hardware": "Other"}, {"code_version": "0"}, {"worker_seconds": -1}, {"format": 2}):
+    for change in (
+        {"hardware": "Other"},
+        {"code_version": "0"},
+        {"worker_seconds": -1},
+        {"format": 2},
+        {"is_partial": True},
+        {"kept": 0},
+    ):
         assert plan_with(json.dumps(slow.model_dump() | change))[0] == 0
     assert plan_with(slow.model_dump_json()[:-9])[0] == 0
-    hours, found = plan_with(slow.model_dump_json(), kilobytes=100)
-    assert (hours, "had 402 kB" in found["notes"][0]) == (0, True)
+    for other in ({"kilobytes": 100}, {"megapixels": 1}, {"captioned": 0}):
+        hours, found = plan_with(slow.model_dump_json(), **other)
+        assert (hours, "--set expected.t2i.kilobytes=402" in found["notes"][0]) == (0, True)
+
+
+def test_a_later_build_updates_only_the_fraction_that_is_kept(home):
+    (path,) = (home / "dagster/measurements/t2i/filtered").iterdir()
+    before = Measurement.model_validate_json(path.read_bytes())
+    for number in range(1, PHOTOS // 2 + 1):
+        (home.parent / f"photos/{number:03}.jpg").write_bytes(make_photo(0))
+    succeed(home, "run", "--select", "t2i/filtered")
+    assert Measurement.model_validate_json(path.read_bytes()) == before.model_copy(
+        update={"kept": PHOTOS / 2}
+    )
+
+
+def test_damaged_packs_are_not_linked_again(home):
+    first, second = (find(home, f"packs/{stage}") for stage in STAGES)
+    next(first.glob("data/packs-*")).write_bytes(b"damaged")
+    shutil.rmtree(second)
+    done = call(home, "run", *PACKS)
+    assert done.returncode
+    assert f"{first.name}: data/packs-00000.parquet is damaged" in done.stderr
+
+
+def test_clean_counts_linked_packs_once(first_run):
+    home = first_run / "home"
+    usage, folders = usage_of(str(home)), [str(find(home, f"packs/{stage}")) for stage in STAGES]
+    inodes = {one.stat().st_ino: one.stat().st_size for one in (home / "packs").rglob("*") if one.is_file()}
+    assert usage.of(folders) == sum(inodes.values()) > 5 * usage.of(folders[1:])
+
+
+def test_continuing_on_limited_packs_brings_in_more_data(home):
+    limits = {f"stages.{stage}.packing.max_packs": 2 for stage in STAGES}
+    shown = succeed(home, "run", *as_options(limits), "--select", "training/pretrain_small")
+    assert "warning: stages.pretrain_small.packing.max_packs leaves out" in shown
+    before = read_manifest(str(find(home, "packs/pretrain_small"))).counts.kept
+    succeed(home, "continue", "--stage", "pretrain_small", "--steps", "2")
+    assert read_manifest(str(find(home, "packs/pretrain_small"))).counts.kept > before
+    stage = nextscale.Project(home=home).recipe("stages.pretrain_small.resume_from")
+    assert stage[0]["value"].endswith("@6")
 
 
 def test_a_run_warns_before_it_starts_if_the_disk_is_too_small(tmp_path, monkeypatch):
     monkeypatch.setattr(shutil, "disk_usage", lambda _: Usage(10**9, 0, 5_000_000))
     options, home = list_options(tmp_path), tmp_path / "home"
     assert "will write" not in succeed(home, "run", *options, "--select", "t2i/filtered")
+    with monkeypatch.context() as unknown:  # Some network file systems report no size.
+        unknown.setattr(shutil, "disk_usage", lambda _: Usage(0, 0, 0))
+        assert not [line for line in plan(home)["warnings"] if "will write" in line]
+    assert [line for line in plan(home)["warnings"] if "will write" in line]
     shown = succeed(home, "run", "--select", "t2i/captioned")
     assert re.search(r"will write about (9|10) MB \(t2i/captioned", shown).start() < shown.index("]: started")
 

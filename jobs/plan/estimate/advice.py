@@ -29,7 +29,7 @@ _BY_LIMIT = {
     "cores": "use more cores (--cpus)",
     "GPUs": "use more GPUs (--gpus)",
     "answers": "use more GPUs (--gpus)",
-    "driver": "no setting helps, because one process does most of it",
+    "driver": "no setting helps, because most of it runs in a single process",
     "writing": "put the home on a faster disk (--write-speed)",
 }
 
@@ -51,7 +51,8 @@ def _find_setting(work: Work, estimate: Estimate) -> str | None:
     if job == "tokenize.tokenizer.train":
         return f"lower tokenizer.{name}.steps, or set tokenizer.autoencoder to a published one"
     if job == "pack.run":
-        return f"lower stages.{name}.packing.max_packs"
+        is_limited = settings.packing.max_packs
+        return "lower tokens.views.count" if is_limited else f"set stages.{name}.packing.max_packs"
     if job == "tokenize.extract.run" and work.step.levels:
         views = settings.tokens.views
         if settings.tokens.device == "cpu":

@@ -85,7 +85,8 @@ def estimate_curation(step: Step, found: Records, recipe: Recipe, rates: Rates) 
     )
     size = sum(rates.of(key).bytes * one.records for key, one in work.amounts)
     size += kept.count * kept.kilobytes * 1e3 * _count_stored_copies(step, is_shared)
-    if observed and observed.bytes is not None:
+    # Whether such a step stores its images in its own folder depends on the amount of data.
+    if observed and observed.bytes is not None and step.job not in _REUSE_IMAGES:
         size = observed.bytes * found.count
     return replace(work, bytes=size + stored * found.count), kept
 

@@ -49,7 +49,9 @@ class Cluster:
     write_speed: float = DISK_SPEED
     """The MB/s at which all workers together write to the home."""
     min_records_on_worker: float = math.inf
-    """The size from which the drops of a step that only decides run side by side. Smaller ones take turns."""
+    """The size from which drops are filtered in parallel. Smaller drops are filtered one after another."""
+    has_measured_gpus: bool = True
+    """Whether the GPUs are those of this machine, so that the home's measured GPU times apply."""
 
 
 @dataclass(frozen=True)
@@ -158,7 +160,11 @@ def _count_seconds(work: Work, cluster: Cluster, rates: Rates, on_gpu: bool) -> 
     seen, uses_gpu = step.observed or Observed(), on_gpu and bool(work.passes or (work.answers and is_local))
     if seen.serial_seconds is not None:
         serial = seen.serial_seconds * work.inputs
-    if seen.core_seconds is not None and bool(seen.gpu_seconds) == uses_gpu:
+    if (
+        seen.core_seconds is not None
+        and bool(seen.gpu_seconds) == uses_gpu
+        and (cluster.has_measured_gpus or not uses_gpu)
+    ):
         core, gpu = seen.core_seconds * work.inputs, (seen.gpu_seconds or 0) * work.inputs
         return _Seconds(core, min(core, serial), gpu, 0 if is_local else answering, MEASURED)
     if on_gpu:

@@ -74,7 +74,7 @@ def read_rates() -> Rates:
 
 
 class Observed(NamedTuple):
-    """What a home's runs have measured for an asset, per input record and without the start-up.
+    """An asset's costs as a home's runs have measured them, per input record and without the start-up.
 
     A value is None if the runs had too few records to tell it from the start-up.
     """

@@ -23,7 +23,10 @@ class Records(Section):
     captioned: float = Field(default=0, ge=0, le=1, exclude_if=not_)
     """The fraction of the images that have a caption, so that no model has to write one."""
     per_shard: float = Field(default=2000, ge=0)
-    """The number of records per shard. With this and `per_drop` unchanged, a folder's own settings apply."""
+    """The number of records per shard.
+
+    If this and `per_drop` have their defaults, a folder's `shard_records` and `drop_shards` are used instead.
+    """
     per_drop: float = Field(default=128_000, ge=0)
     """The number of records per drop (data partition)."""
 

@@ -131,7 +131,13 @@ def _survey_part(family: Family, source: Source, shards: list[Shard], text: Text
     spread = shards[:: math.ceil(len(shards) / SHARDS)]
     sample = (record for shard in spread for record in islice(reader(source, shard, _MAX_BYTES), RECORDS))
     sizes = [size for record in sample if (size := _sizes(record, text))]
-    return Records(count=count, **dict(zip(_SIZES, np.mean(sizes, axis=0), strict=True)) if sizes else {})
+    found = Records(count=count, **dict(zip(_SIZES, np.mean(sizes, axis=0), strict=True)) if sizes else {})
+    if not (sizes and family == BASE_FAMILY and isinstance(part_of(source, shards[0].part), FolderSource)):
+        return found
+    # The listing has the exact bytes of a folder, in which the sample may have missed a few large images.
+    factor = sum(map(_bytes, shards)) / 1e3 / count / found.kilobytes
+    exact = {"kilobytes": found.kilobytes * factor, "megapixels": found.megapixels * max(1, factor)}
+    return found.model_copy(update=exact)
 
 
 def _bytes(shard: Shard) -> int:

@@ -28,7 +28,7 @@ class Step:
     shares_images: bool = False
     """Whether the asset refers to the images in its inputs' documents, instead of copying them."""
     observed: Observed | None = None
-    """What building the asset has taken in the home, if it was measured."""
+    """The costs per record that the home's runs have measured for the asset, if there are any."""
 
 
 @dataclass(frozen=True)
@@ -38,7 +38,7 @@ class Work:
     step: Step
     records: float = 0
     megapixels: float = 0
-    """The size of the images that the asset decodes, as `megabytes` is that of the files that it reads."""
+    """The total size of the images that the asset decodes."""
     tokens: float = 0
     bytes: float = 0
     """The bytes that the asset adds to the home, including its caches."""
@@ -60,6 +60,7 @@ class Work:
     readings: ReadingReport | None = None
     """How often a training with `readings` reads each family."""
     megabytes: float = 0
+    """The total size of the files that the asset reads."""
     extras: tuple[tuple[str, Amounts], ...] = ()
     """The parts of the job that depend on its settings, such as cropping, with the keys of their rates."""
     inputs: float = 0

@@ -40,12 +40,12 @@ def count_document_bytes(document: Sequence[Part], views: float, tokens: Tokens,
     return size
 
 
-def count_latent_bytes(config: TokenizerConfig, schedule: ScaleSchedule, on_gpu: bool) -> float:
+def count_latent_bytes(config: TokenizerConfig, schedule: ScaleSchedule, in_bf16: bool) -> float:
     """Return the size of one entry of the cache of latents, or 0 if the tokenizer has no autoencoder."""
     if not config.autoencoder:
         return 0
     values = math.prod(schedule.grids[-1]) * config.latent_channels
-    return values * (2 if on_gpu else 4) + _LATENT_HEADER_BYTES
+    return values * (2 if in_bf16 else 4) + _LATENT_HEADER_BYTES
 
 
 def _count_crops(schedule: ScaleSchedule, views: Views | None) -> int:

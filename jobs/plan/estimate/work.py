@@ -30,7 +30,7 @@ from nextscale.jobs.generate.replay.settings import TEXTS_PER_UNIT
 from nextscale.jobs.ingest.sources.discover import raw_asset
 from nextscale.jobs.pack.mixture import cap_tokens, choose_tokens, describe_usage
 from nextscale.jobs.pack.plan import WINDOW_DOCUMENTS
-from nextscale.jobs.pack.settings import USAGE
+from nextscale.jobs.pack.settings import CAPPED, USAGE
 from nextscale.jobs.pack.split import UNIT_BYTES
 from nextscale.jobs.plan.estimate.curation_work import estimate_curation
 from nextscale.jobs.plan.estimate.network_sizes import shapes_of, tokenizer_shapes
@@ -219,7 +219,7 @@ class _Flow:
         images = min(
             sample_size(self._tokenizer("joint"), self._schedule(level)), self._kept[step.inputs[0]].count
         )
-        return Work(step, records=images, passes=((images, self._encode(level)),), workers=images)
+        return Work(step, records=images, passes=((images, self._encode(level)),), workers=max(1, images))
 
     def assess(self, step: Step) -> Work:
         pictures = min(step.settings.evaluation.pictures, 0.02 * self._kept[step.inputs[0]].count)
@@ -289,8 +289,11 @@ class _Flow:
             size = records * step.observed.bytes
         encodings = [self._encoding(step, family, one, counts[one]) for one in step.levels]
         on_gpu, config = self._recipe.tokens.device != "cpu", self._tokenizer("joint")
+        in_bf16 = self._recipe.inference.precision == "bf16" or (
+            on_gpu and self._recipe.inference.precision == "auto"
+        )
         for level, (images, _) in zip(step.levels, encodings, strict=True) if self._caches_latents else ():
-            size += images * count_latent_bytes(config, self._canvas(family, level), on_gpu)
+            size += images * count_latent_bytes(config, self._canvas(family, level), in_bf16)
         decoded = sum(counts[one] for one in step.levels)
         codes = sum(
             counts[one] * self._pictures(family, one) * self._schedule(one).tokens for one in step.levels
@@ -430,16 +433,15 @@ class _Flow:
             return None
         every = self._count_available(own)
         available = {one: every[one] * (1 - stage.packing.held_out) for one in wanted}
-        mixture, is_capped = (
-            {one: own.mixture[one] for one in wanted},
-            wanted != self._choose_tokens(name, False),
-        )
+        mixture = {one: own.mixture[one] for one in wanted}
+        capped = 1 - sum(wanted.values()) / sum(self._choose_tokens(name, is_capped=False).values())
         # Replay images fill their share of every pack.
         tokens = sum(wanted.values()) * sum(stage.mixture.values()) / sum(own.mixture.values())
         return {
             "packs": tokens / (stage.packing.max_tokens * stage.packing.fill),
             "tokens": tokens,
-            USAGE: describe_usage(available, wanted, mixture, rebalancing, is_capped).model_dump(),
+            USAGE: describe_usage(available, wanted, mixture, rebalancing).model_dump(),
+            **({CAPPED: capped} if capped else {}),
         }
 
     def reinforce(self, step: Step) -> Work:

@@ -2,10 +2,11 @@
 
 from __future__ import annotations
 
+import os
 import re
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from nextscale.assets.home.history.stored import AREAS
 from nextscale.assets.home.running_jobs import find_running_jobs
@@ -29,14 +30,21 @@ class Usage:
 
     outputs: Counter[str]
     checkpoints: Counter[str]
+    linked: Counter[frozenset[str]] = field(default_factory=Counter)
+    """The bytes of the packs that several outputs share by hard links, by the folders of these outputs."""
 
     def of_checkpoints(self, output: str) -> int:
         """Return the total size in bytes of the checkpoints in a training's output folder."""
         return sum(size for folder, size in self.checkpoints.items() if folder.startswith(f"{output}/"))
 
     def of(self, folders: Iterable[str]) -> int:
-        """Return the total size in bytes of the given output or checkpoint folders, checkpoints included."""
-        return sum(self.outputs[one] + self.of_checkpoints(one) + self.checkpoints[one] for one in folders)
+        """Return the total size in bytes of the given output or checkpoint folders, checkpoints included.
+
+        Linked packs count once, and only if all of their outputs are given.
+        """
+        given = set(folders)
+        total = sum(self.outputs[one] + self.of_checkpoints(one) + self.checkpoints[one] for one in given)
+        return total - sum(size * (len(own & given) - (own <= given)) for own, size in self.linked.items())
 
 
 def usage_of(home: str) -> Usage:
@@ -44,13 +52,18 @@ def usage_of(home: str) -> Usage:
 
     The latents that a GPU has cached count as one more output, which nothing needs.
     """
-    usage = Usage(Counter(), Counter())
+    usage, holders = Usage(Counter(), Counter()), defaultdict(set)
     for area in AREAS:
         for file in storage.list_files(storage.join(home, area)):
             if found := _FILE.match(file.uri.removeprefix(f"{home}/")):
                 sizes = usage.checkpoints if found["part"] else usage.outputs
                 sizes[storage.join(home, found[0].rstrip("/"))] += file.bytes
                 usage.outputs[storage.join(home, found["output"])] += 0
+                if found["output"].startswith("packs/") and not storage.is_remote(home):
+                    holders[os.stat(file.uri).st_ino, file.bytes].add(storage.join(home, found["output"]))
+    for (_, size), folders in holders.items():
+        if len(folders) > 1:
+            usage.linked[frozenset(folders)] += size
     if files := storage.list_files(latents := storage.join(home, "cache", GPU_LATENTS)):
         usage.outputs[latents] = sum(file.bytes for file in files)
     return usage

@@ -10,8 +10,10 @@ from nextscale.assets.graph import job_assets
 from nextscale.assets.home.history.recipes import archive, is_archived, recipe_id
 from nextscale.assets.planner.grouping import stage_of
 from nextscale.infra.errors import UserError
+from nextscale.infra.outputs.manifest import find_manifest
 from nextscale.jobs.common.fingerprints.places import as_compared
 from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.pack.settings import CAPPED, Packing
 from nextscale.jobs.train.settings import Stage
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.models.stored_model import StoredModel
@@ -66,7 +68,8 @@ def prepare_continuation(model: StoredModel, more: int) -> Workspace:
     training, end = recipe.training(model.stage), model.length
     if more and isinstance(training, Stage):
         restarts = [one for one in training.restarts if one < end] + [end] * _decays(training)
-        recipe = extend_stage(recipe, model.stage, end + more, restarts=restarts)
+        packing = _make_room(training, more) if _has_capped_packs(model) else training.packing
+        recipe = extend_stage(recipe, model.stage, end + more, restarts=restarts, packing=packing)
     elif more and training.final_learning_rate == 1:
         recipe = recipe.model_copy(
             update={"reinforcement": training.model_copy(update={"steps": end + more})}
@@ -74,6 +77,17 @@ def prepare_continuation(model: StoredModel, more: int) -> Workspace:
     elif more:
         raise UserError("its learning rate has decayed", model.name, advise_new_training(model))
     return Workspace(model.workspace.home, recipe)
+
+
+def _has_capped_packs(model: StoredModel) -> bool:
+    manifest = find_manifest(model.packs) if model.packs else None
+    return bool(manifest and CAPPED in manifest.metadata)
+
+
+def _make_room(stage: Stage, steps: int) -> Packing:
+    """Return a stage's packing with room for the data of further steps."""
+    most = stage.packing.max_packs
+    return stage.packing.model_copy(update={"max_packs": most and most + steps * stage.packs_per_step})
 
 
 def find_own_recipe(model: StoredModel) -> Recipe:

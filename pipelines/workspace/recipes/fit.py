@@ -25,9 +25,11 @@ from nextscale.pipelines.workspace.recipes.fit_choice import (
     choose_fit,
     count_records,
     find_kept_fit,
+    survey_images,
 )
 from nextscale.pipelines.workspace.recipes.fit_finetune import adapt_to_sources_and_model
 from nextscale.pipelines.workspace.recipes.fit_mixture import describe_mixture
+from nextscale.pipelines.workspace.recipes.fit_readings import follow_longer_stages
 from nextscale.pipelines.workspace.recipes.recipe_choice import choose_recipe, describe_choice
 from nextscale.pipelines.workspace.recipes.recipe_draft import Draft
 from nextscale.pipelines.workspace.recipes.setting_notes import describe_settings
@@ -101,6 +103,7 @@ def apply_fit(
             draft = adapt_to_sources_and_model(draft)
     if is_kept and draft.stored and draft.stored.recipe.sources.video is None:
         draft = add_rules_for_videos(draft)
+    draft = follow_longer_stages(draft, survey_images) if is_kept else draft
     if asked not in (None, "off") and (key := draft.find_changed(draft.fit_section.assumes)):
         raise UserError(f"cannot be combined with {key}", "--fit", f"Leave one out, or add --unset {key}")
     return keep_earlier_reading(draft)
@@ -127,7 +130,8 @@ def describe_fit(draft: Draft, recipe: Recipe) -> str:
     note += _describe_growth(draft, fit) + ("" if section.needs else _describe_base(draft, fit))
     fitted = {key: one for values in fit.parts.values() for key, one in values.items()}
     if (views := recipe.tokens.views) and fitted.get(key := "tokens.views.count") == views.count:
-        note += f"\nfit: {views.count} views of each image, one per reading. To change it: --set {key}=NUMBER"
+        note += f"\nfit: {views.count} views, since an image is read no more often. "
+        note += f"To change it: --set {key}=NUMBER"
     if keys := [key for key in recipe.list_bf16_keys() if key in fitted and cpu_has_bf16()]:
         note += f"\nfit: bf16, since the CPU has instructions for it. To change it: {advise_fp32(keys)}"
     without_raft = [

@@ -238,9 +238,14 @@ def _sides(recipe: Recipe) -> Sequence[int]:
         return []
 
 
+def survey_images(recipe: Recipe) -> Records:
+    """Estimate the size of a recipe's `t2i` source. It has no records if it is not set, or cannot be read."""
+    return _survey_source(recipe, BASE_FAMILY)
+
+
 def count_images(recipe: Recipe) -> float:
     """Estimate the number of images in a recipe's `t2i` source. Return 0 if it is unknown."""
-    return _survey_source(recipe, BASE_FAMILY).count
+    return survey_images(recipe).count
 
 
 def count_records(recipe: Recipe) -> float:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections import defaultdict
 from collections.abc import Callable
+from functools import partial
 
 from nextscale.assets.home.history.fit import Fit
 from nextscale.infra.errors import UserError
@@ -16,7 +17,7 @@ from nextscale.jobs.plan.estimate.settings import Records
 from nextscale.jobs.train.settings import Stage
 from nextscale.pipelines.workspace.recipes.recipe_draft import Draft
 
-_VIEWS = "tokens.views.count"
+_VIEWS, _MAX_PACKS = "tokens.views.count", "stages.{}.packing.max_packs"
 _MIN_VIEWS = 2
 
 
@@ -26,14 +27,23 @@ def fill_in_readings(draft: Draft, fit: Fit, survey_images: Callable[[], Records
     The values follow the recipe with the rest of the fit and the user's settings.
     """
     rules = draft.fit_section.rules
-    places = [(name, key) for name in fit.parts for key, one in rules[name].values.items() if one == READINGS]
+    places = [
+        (name, key)
+        for name in fit.parts
+        if name in rules
+        for key, one in rules[name].values.items()
+        if one == READINGS
+    ]
     if not places:
         return fit
     try:
         recipe = draft.without_min_workers().with_layers(fit=fit).resolve()
     except UserError:  # Resolving the finished draft reports the problem, if it remains.
         return fit
-    values = {f"stages.{name}.packing.max_packs": one for name, one in _count_read_packs(recipe).items()}
+    counts = _count_read_packs(recipe).items()
+    values = {
+        _MAX_PACKS.format(name): one for name, one in counts if not recipe.stages[name].packing.max_packs
+    }
     values[_VIEWS] = _count_views(recipe, survey_images())
     parts = {name: dict(part) for name, part in fit.parts.items()}
     for name, key in places:
@@ -42,17 +52,65 @@ def fill_in_readings(draft: Draft, fit: Fit, survey_images: Callable[[], Records
     return fit.model_copy(update={"parts": parts})
 
 
+def follow_longer_stages(draft: Draft, survey_images: Callable[[Recipe], Records]) -> Draft:
+    """Raise a stored fit's `$readings` values for the stages whose `readings.max_steps` a command raises.
+
+    Other stages keep their packs. The views change only with the first stage, since all stages read them.
+    """
+    fit, rules = draft.layers.fit, draft.fit_section.rules
+    if not (fit and draft.stored):
+        return draft
+    derived = {
+        key
+        for name in fit.parts
+        if name in rules
+        for key, one in rules[name].values.items()
+        if one == READINGS
+    }
+    if not derived:
+        return draft
+    try:
+        recipe, before = draft.without_min_workers().resolve(), draft.stored.recipe.stages
+    except UserError:
+        return draft
+    longer = [
+        name
+        for name, one in recipe.stages.items()
+        if name in before and _get_max_steps(one) > _get_max_steps(before[name])
+    ]
+    if not longer:
+        return draft
+    if longer[0] != next(iter(recipe.stages)):
+        derived &= set(map(_MAX_PACKS.format, longer))
+    rest = {
+        name: {key: one for key, one in part.items() if key not in derived}
+        for name, part in fit.parts.items()
+    }
+    new = fill_in_readings(draft, fit.model_copy(update={"parts": rest}), partial(survey_images, recipe))
+    parts = {
+        name: rest[name] | {key: one for key, one in part.items() if key in derived}
+        for name, part in new.parts.items()
+    }
+    return draft.with_fit(fit.model_copy(update={"parts": parts}))
+
+
+def _get_max_steps(stage: Stage) -> float:
+    return (stage.readings.max_steps or math.inf) if stage.readings else 0
+
+
 def _count_own_packs(stage: Stage) -> float:
     """Return an upper bound on the packs that a stage reads, which is infinite if it follows the data."""
     if stage.epochs or stage.tokens:
         return math.inf
     # Fewer explicit steps may be a trial, after which the full training needs the same packs.
-    most = (stage.readings.max_steps or math.inf) if stage.readings else 0
-    return max(most, stage.steps) * stage.packs_per_step
+    return max(_get_max_steps(stage), stage.steps) * stage.packs_per_step
 
 
 def _count_read_packs(recipe: Recipe) -> dict[str, int | None]:
-    """Return the number of packs that each stage needs. Stages with equal packs read them in turn."""
+    """Return the number of packs that each stage needs.
+
+    Consecutive stages with equal packs get their sum, because each continues where the last one stopped.
+    """
     groups: list[list[str]] = []
     for name in recipe.stages:
         if groups and have_equal_packs(recipe, groups[-1][-1], name):

@@ -62,10 +62,11 @@ def pack(tokenizer: str) -> Pack:
         composed: Sequence[str] = (),
         report: Reporter | None = None,
         rebalancing: Rebalancing | None = None,
+        stage: str = "alignment",
         **packing: Any,
     ) -> Manifest:
         settings = PackSettings(
-            stage_name="alignment",
+            stage_name=stage,
             mixture=mixture or {"t2i": 1.0},
             portions=portions or {},
             packing=Packing(**{"max_tokens": 128, "held_out": 0, **packing}),
@@ -94,9 +95,12 @@ def test_max_packs_limits_the_packs_and_keeps_the_mixture(pack, write_tokens, tm
     whole, roomy, capped = (
         pack(folders, tmp_path / str(limit), max_packs=limit, **same) for limit in (None, 10_000, 40)
     )
-    assert (roomy.hash, roomy.metadata) == (whole.hash, whole.metadata)
+    assert ("capped" in roomy.metadata, roomy.metadata["packs"]) == (
+        False,
+        pytest.approx(whole.metadata["packs"], abs=2),
+    )
     assert 40 <= capped.metadata["packs"] <= 44 < whole.metadata["packs"] / 3
-    assert capped.metadata["usage"]["is_capped"]
+    assert capped.metadata["capped"] == pytest.approx(1 - 40 / whole.metadata["packs"], abs=0.02)
     assert (
         capped.counts.total
         == whole.counts.total
@@ -104,6 +108,15 @@ def test_max_packs_limits_the_packs_and_keeps_the_mixture(pack, write_tokens, tm
     )
     documents = [one for number in range(40) for one in PackReader([str(tmp_path / "40")])[number]]
     assert sum(one.family == "t2i" for one in documents) / len(documents) == pytest.approx(0.75, abs=0.05)
+
+
+def test_limited_stages_pack_independent_subsets(pack, write_tokens, tmp_path):
+    folders, ids = [write_tokens("a", [range(600)])], []
+    for name in ("first", "second"):
+        pack(folders, tmp_path / name, max_packs=25, stage=name)
+        reader = PackReader([str(tmp_path / name)])
+        ids.append({one.sample_id for number in range(len(reader)) for one in reader[number]})
+    assert len(ids[0] & ids[1]) < 0.4 * len(ids[0])
 
 
 @pytest.fixture(autouse=True)

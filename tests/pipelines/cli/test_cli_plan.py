@@ -41,6 +41,13 @@ def test_a_mix_is_weighted_by_its_records_and_damaged_ones_have_no_size(tmp_path
     assert found.megapixels == pytest.approx((10 * 0.5 + 30 * 0.01) / 40)
 
 
+def test_a_few_large_files_count_although_the_sample_misses_them(tmp_path):
+    for number in range(40):
+        Image.new("RGB", (64, 64)).save(path := tmp_path / f"{number:02}.jpg")
+    path.write_bytes(path.read_bytes() + bytes(4_000_000))
+    assert surveyed("t2i", f"{{kind: folder, uri: {tmp_path}}}").kilobytes == pytest.approx(100, rel=0.02)
+
+
 def test_files_that_do_not_say_their_records_count_by_their_bytes(tmp_path: Path) -> None:
     for lines in (0, 10, 200, 3000):
         (tmp_path / f"{lines}.jsonl").write_text((json.dumps({"text": "a red circle"}) + "\n") * lines)
@@ -118,13 +125,16 @@ def test_drops_are_filtered_side_by_side_only_on_workers():
 
 
 def test_a_measured_rate_replaces_the_estimate_only_on_the_same_kind_of_device():
-    def hours(measured_on_gpu, gpus):
+    def hours(measured_on_gpu, gpus, is_same_card=True):
         step = replace(STEP, gpus=None, observed=Observed(core_seconds=2, gpu_seconds=measured_on_gpu))
         work = Work(step, inputs=3600, passes=((3600, Pass(1e6)),))
-        found = estimate(work, Cluster(4, gpus), Rates(jobs={"train.run": Rate()}))
+        found = estimate(
+            work, Cluster(4, gpus, has_measured_gpus=is_same_card), Rates(jobs={"train.run": Rate()})
+        )
         return round(found.cpu_hours), round(found.gpu_hours)
 
     assert [hours(0, 0), hours(3, 1), hours(0, 1), hours(3, 0)] == [(2, 0), (2, 3), (0, 0), (0, 0)]
+    assert hours(3, 1, is_same_card=False) == (0, 0)
 
 
 @pytest.fixture(scope="module")

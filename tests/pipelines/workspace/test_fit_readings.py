@@ -4,7 +4,7 @@ import pytest
 
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
-from nextscale.jobs.train.readings import report_readings
+from nextscale.jobs.train.readings import describe_cap
 from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 
 
@@ -28,7 +28,7 @@ def find_same_as(recipe):
 def test_two_million_photos_get_five_views_and_a_few_keep_all(fit):
     many, few = fit(2e6), fit(2e4)
     assert (many.recipe.tokens.views.count, list_limits(many.recipe)) == (5, [200_000, 800_000])
-    assert "fit: 5 views of each image" in many.fit_note
+    assert "fit: 5 views" in many.fit_note
     assert (few.recipe.tokens.views.count, "views" in few.fit_note) == (18, False)
     assert fit(1e8).recipe.tokens.views.count == 2
 
@@ -54,14 +54,42 @@ def test_stages_with_equal_packs_share_them_and_have_room_for_both(fit):
         assert (list_limits(other), find_same_as(other)) == ([60, 400], [None, None])
 
 
+def test_a_longer_stage_gets_more_packs_and_leaves_the_earlier_stage_alone(fit, tmp_path):
+    def change(*settings, **options):
+        workspace = draft_with_fit(str(tmp_path / "home"), None, settings, **options)
+        workspace.keep_recipe()
+        return workspace.recipe.tokens.views.count, list_limits(workspace.recipe)
+
+    fit(
+        2e6, "stages.pretrain_small.readings.max_steps=400", "stages.pretrain_large.readings.max_steps=400"
+    ).keep_recipe()
+    assert change("stages.pretrain_large.readings.max_steps=300") == (2, [3200, 3200])
+    assert change("stages.pretrain_large.steps=5000", "stages.pretrain_large.packs_per_step=16") == (
+        2,
+        [3200, 3200],
+    )
+    assert change(unset=["stages.pretrain_large.steps", "stages.pretrain_large.packs_per_step"]) == (
+        2,
+        [3200, 3200],
+    )
+    assert change(unset=["stages.pretrain_large.readings.max_steps"]) == (2, [3200, 800_000])
+    assert change(unset=["stages.pretrain_small.readings.max_steps"]) == (5, [200_000, 800_000])
+    assert change("stages.pretrain_large.readings.max_steps=null") == (5, [200_000, None])
+
+
 @pytest.mark.parametrize(
-    ("is_capped", "packs", "warns"), [(True, 100, True), (True, 400, False), (False, 100, False)]
+    ("length", "capped", "expected"),
+    [
+        ("steps=200", 0.5, (0, 1)),
+        ("steps=50", 0.5, (1, 0)),
+        ("epochs=1", 0.5, (0, 1)),
+        ("steps=200", 0, (0, 0)),
+    ],
 )
-def test_a_training_that_outgrows_its_limited_packs_warns(fit, is_capped, packs, warns):
-    stage = fit(300, "stages.pretrain_large.steps=200", gpus=0).recipe.stages["pretrain_large"]
-    usage = {"shares": {"t2i": 1}, "limited": [], "repeats": {"t2i": 0.5}, "mean_repeats": 0.5}
-    metadata = {"packs": packs, "tokens": 1, "usage": usage | {"is_capped": is_capped}}
-    assert any("max_packs=null" in line for line in report_readings("x", stage, metadata).warnings) == warns
+def test_a_training_says_what_its_limit_leaves_out_and_warns_if_it_outgrows_it(fit, length, capped, expected):
+    stage = fit(300, f"stages.pretrain_large.{length}", gpus=0).recipe.stages["pretrain_large"]
+    metadata = {"packs": 100, "tokens": 1} | ({"capped": capped} if capped else {})
+    assert tuple(map(len, describe_cap("x", stage, metadata))) == expected
 
 
 def test_the_placeholder_is_refused_for_other_keys(fit):

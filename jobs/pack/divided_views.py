@@ -18,7 +18,7 @@ _CODE_COLUMNS = ("targets", "changed", "changed_values")
 
 
 def take_copies(table: pa.Table, rows: Ints, repeats: Ints, copies: Ints) -> pa.Table:
-    """Take rows of a token table, each with only its own share of the document's views.
+    """Take rows of a token table, each with only its own part of the document's views.
 
     Args:
         rows: the row of each copy in `table`.
@@ -31,14 +31,14 @@ def take_copies(table: pa.Table, rows: Ints, repeats: Ints, copies: Ints) -> pa.
     if not is_divided[rows].any():
         return table.take(rows)
     stored = list(zip(*(table[name].to_pylist() for name in _CODE_COLUMNS), strict=True))
-    shares = [
+    parts = [
         _select_views(stored[row], views[row], codes[row], slice(repeat % views[row], None, copies[row]))
         if is_divided[row]
         else stored[row]
         for row, repeat in zip(rows.tolist(), repeats.tolist(), strict=True)
     ]
     taken = table.drop_columns(list(_CODE_COLUMNS)).take(rows)
-    for name, values in zip(_CODE_COLUMNS, zip(*shares, strict=True), strict=True):
+    for name, values in zip(_CODE_COLUMNS, zip(*parts, strict=True), strict=True):
         taken = taken.append_column(name, pa.array(values, pa.binary()))
     return taken.select(table.column_names)
 

@@ -12,7 +12,7 @@ from nextscale.jobs.common.formats.schemas import (
     from_row,
     to_row,
 )
-from nextscale.jobs.pack.view_shares import take_copies
+from nextscale.jobs.pack.divided_views import take_copies
 
 
 def make_document(number, views, images, codes):
