@@ -78,13 +78,13 @@ def plan(
         ),
     ] = None,
     runs: Annotated[
-        int | None,
+        int,
         typer.Option(
             min=1,
-            help="Number of drops (data partitions) processed at once. Default: as in `nextscale run`, "
-            "one for every two cores and at most 64, or NEXTSCALE_MAX_RUNS.",
+            help="Number of drops (data partitions) processed at once. Without this option, a large machine "
+            "takes as many as `nextscale run` does: one for every two cores up to 64, or NEXTSCALE_MAX_RUNS.",
         ),
-    ] = None,
+    ] = 1,
     tflops: Annotated[
         float | None,
         typer.Option(min=0.001, help="Training speed of one of your GPUs, in TFLOP/s, as you measured it."),
@@ -109,6 +109,7 @@ def plan(
             "Default: 500 for a disk, and 250 per machine for a bucket.",
         ),
     ] = None,
+    context: typer.Context = None,  # type: ignore[assignment]  # Typer needs the plain class.
 ) -> None:
     """Estimate a recipe's records, tokens, compute, memory, storage, time and cost, without running it.
 
@@ -157,7 +158,10 @@ def plan(
             memory, works = plan_memory(planned, works, hardware_for(planned, named, gpus))
         speed = tflops or assume_tflops(memory.hardware.card if memory else None)
         cluster = fill_in_cluster(
-            Cluster(cpus, gpus, speed, cpu_price, gpu_price), workspace.home, runs, write_speed
+            Cluster(cpus, gpus, speed, cpu_price, gpu_price),
+            workspace.home,
+            _find_given_runs(runs, context),
+            write_speed,
         )
         cluster = replace(cluster, has_measured_gpus=speed == describe_this_machine(workspace.home).tflops)
         rows, took = [estimate(work, cluster, rates) for work in works], _read_actual_seconds(workspace)
@@ -197,6 +201,12 @@ def plan(
         _print_paper(rows)
     for line in warnings:
         print(f"warning: {line}")
+
+
+def _find_given_runs(runs: int, context: typer.Context | None) -> int | None:
+    """Return the value of `--runs`, or None if the caller has left it at its default."""
+    source = context.get_parameter_source("runs") if context else None
+    return runs if runs > 1 or (source and source.name != "DEFAULT") else None
 
 
 def _draft_workspace(

@@ -139,6 +139,13 @@ def test_plan_uses_a_measurement_unless_it_is_damaged_or_foreign_or_of_other_pho
         assert (hours, "--set expected.t2i.kilobytes=402" in found["notes"][0]) == (0, True)
 
 
+def test_a_large_machine_is_planned_with_several_drops_at_a_time_unless_told_otherwise(home):
+    large = ("--cpus", "96", "--set", "expected.t2i.count=1e6")
+    usual, single = (plan(home, *large, *more) for more in ((), ("--runs", "1")))
+    assert (usual["cluster"]["runs"], single["cluster"]["runs"]) == (48, 1)
+    assert usual["assets"]["t2i/scored"]["seconds"] < single["assets"]["t2i/scored"]["seconds"]
+
+
 def test_a_later_build_updates_only_the_fraction_that_is_kept(home):
     (path,) = (home / "dagster/measurements/t2i/filtered").iterdir()
     before = Measurement.model_validate_json(path.read_bytes())

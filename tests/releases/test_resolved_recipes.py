@@ -1,5 +1,6 @@
 """Commands resolve to the recipes that releases recorded for them, in new homes and in their own homes."""
 
+import re
 import shutil
 from dataclasses import replace
 from functools import lru_cache
@@ -101,6 +102,9 @@ DEFAULTS_OF_FORMAT_3 = (
 )
 """The keys and sections that may differ in any new home."""
 
+STORED_SIZES = re.compile(r"tokens\.views\.count|\.packing\.(max_packs|compact)")
+FOLLOWS_READINGS = re.compile(rf"\.readings\.|{STORED_SIZES.pattern}")
+
 NEW_SINCE_0_6 = {"inference.reduced_decoding"}
 
 BASE_ON_A_GPU = "curation evaluation levels model reinforcement stages tokenizer.pretrained"
@@ -154,11 +158,15 @@ def differing_keys(one, other):
 
 
 def list_new_differences(new, released):
-    """Return the keys in which a new home's recipe differs, except for lengths that now follow the data."""
+    """Return the keys in which a new home's recipe differs, except for sizes that now follow the data."""
     values = read_values(new)
     stages = {key.partition(".readings.")[0] for key in values if ".readings." in key}
     lengths = {f"{stage}.steps" for stage in stages if not values[f"{stage}.steps"]}
-    return [key for key in differing_keys(new, released) if ".readings." not in key and key not in lengths]
+    return [
+        key
+        for key in differing_keys(new, released)
+        if not FOLLOWS_READINGS.search(key) and key not in lengths
+    ]
 
 
 @pytest.mark.parametrize("name", CASES)
@@ -229,7 +237,9 @@ def test_a_command_gives_the_recipe_of_0_7_the_first_time_and_again(recorded, tm
     case, (*_, last) = recorded(name, "0.7.0"), (CASES | CASES_SINCE_0_5)[name]
     for state in ("before", "after"):
         home = restore(case[state], tmp_path / case["home"])
-        assert differing_keys(execute(last, home), case["recipe"]) == []
+        changed_keys = differing_keys(execute(last, home), case["recipe"])
+        # A new home stores only the views and packs that its stages read.
+        assert [key for key in changed_keys if case[state] or not STORED_SIZES.search(key)] == []
         shutil.rmtree(home)
 
 

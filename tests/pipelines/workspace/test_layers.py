@@ -30,6 +30,7 @@ from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 from nextscale.pipelines.workspace.recipes.recipe_changes import list_changes, to_json
 
 IMAGES, STEPS = "sources.t2i.uri=images", "stages.pretrain.steps"
+MAX_PACKS = "stages.pretrain.packing.max_packs"
 MAX_STEPS = "stages.pretrain.readings.max_steps"
 FLOWERS, VIDEOS = "model.pretrained=flowers-v2", "sources.video.uri=videos"
 FITTED = [("photos",), ("folder",), ("finetune", FLOWERS), ("finetune", "sources.edit.uri=edits")]
@@ -367,6 +368,7 @@ def test_an_upgrade_of_a_shipped_recipe_changes_only_new_homes(tmp_path, monkeyp
     assert list_changes(before, read("photos", IMAGES, home="new").recipe) == {
         "model.passes": 4,
         MAX_STEPS: 2000,
+        MAX_PACKS: 2000,
     }
 
 
@@ -375,7 +377,11 @@ def test_an_edit_of_the_users_own_file_applies_also_to_its_fit(tmp_path):
     before, file = run("mine.yaml", IMAGES), tmp_path / "mine.yaml"
     assert run("mine.yaml", IMAGES, has_gpu=True) == before
     file.write_text(file.read_text().replace("passes: 16", "passes: 4").replace(": 4000", ": 2000"))
-    assert list_changes(before, run("mine.yaml", IMAGES)) == {"model.passes": 4, MAX_STEPS: 2000}
+    assert list_changes(before, run("mine.yaml", IMAGES)) == {
+        "model.passes": 4,
+        MAX_STEPS: 2000,
+        MAX_PACKS: 2000,
+    }
     file.write_text(file.read_text().replace("  pretrain:\n", "  main:\n").replace("[pretrain]", "[main]"))
     with pytest.raises(UserError, match=r"mine\.yaml:\d+: fit\.rules\.cpu sets stages\.pretrain, .* main"):
         read("mine.yaml", IMAGES)
