@@ -14,6 +14,7 @@ from nextscale.jobs.plan.estimate.rates import Rate
 from nextscale.jobs.plan.estimate.steps import Work
 
 _TERMS = ("per_record", "per_megabyte", "per_megapixel")
+_PLAIN_WEIGHT = 5
 
 
 class Point(NamedTuple):
@@ -67,6 +68,8 @@ def _fit_job(job: str, points: Sequence[Point], cores: int, terms: Sequence[str]
     warm_up = mean(separated or [0])
     known = [one.network_seconds + warm_up * one.measured["cold_workers"] for one in points]
     targets = np.maximum(0, totals - known)
+    # Runs without the job's optional parts count more, or the noise of the parts would hide its own rate.
+    totals = totals / [1 if any(any(own) for _, own in one.work.extras) else _PLAIN_WEIGHT for one in points]
     matrix = np.array([[row.get(column, 0) for column in columns] for row in rows]) / totals[:, None]
     values = defaultdict[str, dict[str, float]](dict)
     for (key, term), value in zip(columns, nnls(matrix, targets / totals)[0], strict=True):
