@@ -146,6 +146,14 @@ def test_a_large_machine_is_planned_with_several_drops_at_a_time_unless_told_oth
     assert usual["assets"]["t2i/scored"]["seconds"] < single["assets"]["t2i/scored"]["seconds"]
 
 
+def test_the_planned_bytes_of_tokens_include_the_cached_latents(home):
+    planned = plan(home)["assets"]
+    real = sum(path.stat().st_size for path in (home / "cache/latents-1").rglob("*") if path.is_file())
+    assert planned["tokens/t2i"]["bytes"] - planned["tokens/understanding"]["bytes"] == pytest.approx(
+        real, rel=0.3
+    )
+
+
 def test_a_later_build_updates_only_the_fraction_that_is_kept(home):
     (path,) = (home / "dagster/measurements/t2i/filtered").iterdir()
     before = Measurement.model_validate_json(path.read_bytes())

@@ -44,7 +44,7 @@ def count_latent_bytes(config: TokenizerConfig, schedule: ScaleSchedule, in_bf16
     """Return the size of one entry of the cache of latents, or 0 if the tokenizer has no autoencoder."""
     if not config.autoencoder:
         return 0
-    values = math.prod(schedule.grids[-1]) * config.latent_channels
+    values = math.prod(schedule.grids[-1]) * config.pixel_width
     return values * (2 if in_bf16 else 4) + _LATENT_HEADER_BYTES
 
 
