@@ -36,6 +36,11 @@ REAL_DINO = {"curation.t2i.main_subject.encoder": "facebook/dinov2-small"}
 REAL_AUTOENCODER = {"tokenizer.autoencoder": "stabilityai/sd-vae-ft-mse"}
 _NO_CROPS = {"curation.t2i.main_subject.crop": False}  # The stand-in finds no subjects.
 _PLAIN = _NO_CROPS | {"curation.t2i.altered_copies": None}
+_LARGE_SHARDS = {
+    "sources.t2i.shard_records": 1000,
+    "levels.small.schedule": [1, 2],
+    "levels.large.schedule": [1, 2, 4],
+}
 
 
 class Run(NamedTuple):
@@ -53,6 +58,7 @@ FITTED = {
     "real_large": Run(PhotoSet(106, (0.3, 4.5)), REAL_DINO),
     "captioned_400": Run(PhotoSet(400, (0.8, 1.6), True, 97), _PLAIN),
     "captioned_1500": Run(PhotoSet(1500, (0.02, 0.06), True), _PLAIN | {"tokens.views.count": 18}),
+    "large_shards": Run(PhotoSet(6000, (0.02, 0.06), True), _PLAIN | _LARGE_SHARDS),
     "small_20000": Run(PhotoSet(20_000, (0.02, 0.06)), _NO_CROPS),
 }
 CHECKED = {

@@ -15,6 +15,7 @@ from nextscale.jobs.plan.estimate.steps import Work
 
 _TERMS = ("per_record", "per_megabyte", "per_megapixel")
 _PLAIN_WEIGHT = 5
+_MIN_SERIAL_RECORDS = 1400
 
 
 class Point(NamedTuple):
@@ -75,14 +76,30 @@ def _fit_job(job: str, points: Sequence[Point], cores: int, terms: Sequence[str]
     for (key, term), value in zip(columns, nnls(matrix, targets / totals)[0], strict=True):
         values[key][term] = value
     largest, own = max(points, key=lambda one: one.work.records), values[job]
-    records = max(1, largest.work.records)
-    own["serial"] = max(0, largest.measured["serial_seconds"] - own["start"] * largest.work.jobs) / records
+    own |= _fit_serial(points, own["start"])
     own["warm_up"] = warm_up
     own["kept"] = largest.measured["kept"] / largest.measured["records"] if largest.work.inputs else 1
     _fit_bytes(job, points, values)
     return {
         key: Rate(**{name: float(f"{one:.3g}") for name, one in some.items()}) for key, some in values.items()
     }
+
+
+def _fit_serial(points: Sequence[Point], start: float) -> dict[str, float]:
+    """Return the driver's time per record, and per shard if the larger runs have shards of several sizes."""
+    largest = max(points, key=lambda one: one.work.records)
+    # At these sizes, packing runs its single-unit steps in the driver. With more data, workers run them.
+    if largest.work.step.job == "pack.run":
+        return {}
+    large = [one for one in points if one.work.records >= _MIN_SERIAL_RECORDS and one.work.shards]
+    sizes = [one.work.records / one.work.shards for one in large]
+    if len(large) < 3 or max(sizes) < 4 * min(sizes):
+        seconds = max(0, largest.measured["serial_seconds"] - start * largest.work.jobs)
+        return {"serial": seconds / max(1, largest.work.records)}
+    totals = np.array([one.measured["serial_seconds"] for one in large])
+    matrix = np.array([[one.work.jobs, one.work.records, one.work.shards] for one in large])
+    found = nnls(matrix / totals[:, None], np.ones(len(large)))[0]
+    return {"serial": found[1], "serial_per_shard": found[2]}
 
 
 def _fit_bytes(job: str, points: Sequence[Point], values: dict[str, dict[str, float]]) -> None:

@@ -76,6 +76,7 @@ def estimate_curation(step: Step, found: Records, recipe: Recipe, rates: Rates) 
         megapixels=amounts.megapixels,
         extras=tuple(extras.items()),
         inputs=found.count,
+        shards=0 if step.only_decides else found.shards,
         core_seconds=seconds * found.count,
         in_order=searches or _sends_requests(step),
         answers=answers,

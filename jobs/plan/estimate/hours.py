@@ -112,10 +112,11 @@ def estimate(work: Work, cluster: Cluster, rates: Rates) -> Estimate:
     }
     start = rate.start + (rates.workers_start if work.is_training and (work.workers > 1 or gpus) else 0)
     seconds = max(limits.values()) + start * work.jobs / at_once + rate.warm_up
-    recording = work.jobs * RECORDING_SECONDS + work.records * CHECKING_SECONDS if step.by_drop else 0
+    is_checked = step.by_drop or step.job == "pack.run"
+    recording = work.jobs * RECORDING_SECONDS + work.records * CHECKING_SECONDS if is_checked else 0
     serial = max(in_turn, recording)
     # Other drops go on while an output is checked, so the checks limit only a stage that is faster than them.
-    seconds = max(seconds, serial) if at_once > 1 else seconds
+    seconds = max(seconds, serial) if at_once > 1 or not step.by_drop else seconds
     is_one_process = (work.in_order or work.jobs <= 1) and work.workers <= 1 and not work.is_training
     serial = seconds if is_one_process else min(seconds, serial)
     warm_up = rate.warm_up * min(cores, work.jobs * work.workers)
@@ -154,7 +155,7 @@ def _count_seconds(work: Work, cluster: Cluster, rates: Rates, on_gpu: bool) -> 
     """Apply the rates to an asset's work. Measurements on the same kind of device take precedence."""
     step, note = work.step, work.note
     core = work.core_seconds + sum(rates.of(key).count_core_seconds(one) for key, one in work.amounts)
-    serial = min(core, sum(rates.of(key).serial * one.records for key, one in work.amounts))
+    serial = work.records * rates.of(step.job).serial + work.shards * rates.of(step.job).serial_per_shard
     is_local = any(isinstance(value, TransformersModel) for _, value in step.settings or ())
     gpu, answering = 0.0, work.answers / ASSUMED_ANSWERS
     seen, uses_gpu = step.observed or Observed(), on_gpu and bool(work.passes or (work.answers and is_local))

@@ -35,6 +35,8 @@ class Rate(BaseModel):
     """The CPU core-seconds per megapixel of input. `per_record` and `per_megabyte` are core-seconds too."""
     serial: float = 0
     """The core-seconds per record that the job's driver spends, and that more workers do not shorten."""
+    serial_per_shard: float = 0
+    """The driver's further core-seconds for each work unit."""
     kept: float = 1
     """The number of records that the job outputs for each record that it reads."""
     bytes: float = 0

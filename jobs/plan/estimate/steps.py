@@ -65,6 +65,8 @@ class Work:
     """The parts of the job that depend on its settings, such as cropping, with the keys of their rates."""
     inputs: float = 0
     """The number of records in the asset's inputs, at all levels, to which an `Observed` rate applies."""
+    shards: float = 0
+    """The number of work units, if the asset has one for each shard of the source."""
     scratch_bytes: float = 0
     """The bytes that the job writes and removes again."""
 

@@ -306,6 +306,7 @@ class _Flow:
             # A CPU quantises every view, and 1,000 codes count as one record of that part.
             extras=() if on_gpu else ((f"{step.job}+quantise", Amounts(codes * views / 1e3)),),
             inputs=records,
+            shards=found.shards * len(levels),
             tokens=tokens,
             bytes=size,
             passes=(*encodings, *self._count_previews(step.levels, drops * _DECODED_BACK)),
