@@ -107,6 +107,7 @@ recipes.md#try-a-value-without-changing-the-project: guide/experiments.md
 recipes.md#the-fit: reference/fit.md#the-fit
 recipes.md#the-base-model-of-unified: reference/fit.md#the-two-recipes-of-unified
 results/performance.md#estimates-for-one-gpu: results/performance.md#estimates-for-gpus
+results/performance.md#accuracy-of-plan: results/costs.md#accuracy-of-plan
 reference/fit.md#the-base-model-of-unified: reference/fit.md#the-two-recipes-of-unified
 recipes.md#on-several-gpus: reference/fit.md#on-several-gpus
 recipes.md#on-a-cluster: reference/fit.md#on-a-cluster
