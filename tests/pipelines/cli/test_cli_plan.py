@@ -144,7 +144,7 @@ def photo_plans(tmp_path_factory):
     for size in ("kilobytes: 10, megapixels: 0.02", "kilobytes: 3000, megapixels: 12"):
         settings = [f"expected.t2i={{count: 2e5, {size}}}"]
         recipe = draft(str(tmp_path_factory.mktemp("home")), "one-node", settings).recipe
-        works = (one for one in recipe_work(recipe, rates) if one.step.key.startswith("t2i/"))
+        works = (one for one in recipe_work(recipe, rates) if one.step.job.startswith("curate.t2i."))
         found.append([(one.step, estimate(one, Cluster(96, 8), rates).cpu_hours) for one in works])
     return found
 
