@@ -79,7 +79,9 @@ def store_measurement(
     """
     asset = place.asset
     with suppress(OSError, UserError, ValidationError):
-        folders = (one for key in asset.records_from or asset.inputs[:1] for one in place.upstream[key])
+        folders = (
+            one for key in asset.records_from or asset.inputs[:1] for one in place.upstream.get(key, ())
+        )
         is_first = asset.inputs[0].startswith("raw/") if asset.inputs else False
         inputs = filter(None, map(project.find_manifest, folders))
         # A listing does not count the records inside archives. The job does, except for videos.

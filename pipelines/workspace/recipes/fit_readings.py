@@ -53,7 +53,7 @@ def fill_in_readings(draft: Draft, fit: Fit, survey_images: Callable[[], Records
 
 
 def follow_longer_stages(draft: Draft, survey_images: Callable[[Recipe], Records]) -> Draft:
-    """Raise a stored fit's `$readings` values for the stages whose `readings.max_steps` a command raises.
+    """Raise a stored fit's `$readings` values for the stages whose new `readings.max_steps` outgrows them.
 
     Other stages keep their packs. The views change only with the first stage, since all stages read them.
     """
@@ -76,7 +76,9 @@ def follow_longer_stages(draft: Draft, survey_images: Callable[[Recipe], Records
     longer = [
         name
         for name, one in recipe.stages.items()
-        if name in before and _get_max_steps(one) > _get_max_steps(before[name])
+        if name in before
+        and _get_max_steps(one) > _get_max_steps(before[name])
+        and _get_max_steps(one) * one.packs_per_step > (one.packing.max_packs or math.inf)
     ]
     if not longer:
         return draft

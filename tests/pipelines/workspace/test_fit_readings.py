@@ -77,6 +77,14 @@ def test_a_longer_stage_gets_more_packs_and_leaves_the_earlier_stage_alone(fit, 
     assert change("stages.pretrain_large.readings.max_steps=null") == (5, [200_000, None])
 
 
+def test_returning_to_the_first_length_keeps_the_shared_packs(fit, tmp_path):
+    fit(300, recipe="unified-continue", gpus=0).keep_recipe()
+    for steps in (20, 100, 200):
+        setting = f"stages.pretrain_large.readings.max_steps={steps}"
+        (workspace := draft_with_fit(str(tmp_path / "home"), None, [setting])).keep_recipe()
+        assert list_limits(workspace.recipe) == [460, 460]
+
+
 @pytest.mark.parametrize(
     ("length", "capped", "expected"),
     [
