@@ -71,7 +71,7 @@ def describe_cap(name: str, stage: Stage, packs: Mapping[str, Any]) -> tuple[lis
         return [], []
     key = f"stages.{name}.packing.max_packs"
     epochs = (size_stage(stage, packs).steps - stage.resumed_steps) * stage.packs_per_step / packs["packs"]
-    left_out = f"{key} leaves out {packs[CAPPED]:.0%} of the mixture's tokens"
+    left_out = f"{key} leaves out {min(0.999, packs[CAPPED]):.1%} of the mixture's tokens"
     if epochs <= _ROUNDING and not stage.epochs:
         return [f"{left_out}, for which the stage has no steps"], []
     fix = f"To use them: --set {key}=null, which trains this stage from its first step"

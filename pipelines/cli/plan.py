@@ -170,9 +170,10 @@ def plan(
         warnings = [*unchecked, *_warnings(workspace), *(memory.warnings if memory else ()), *guesses]
     readings = {work.step.key: work.readings for work in works if work.readings}
     warnings += [line for one in readings.values() for line in one.warnings]
+    built = {} if workspace.recipe.expected else took  # With `expected`, the plan is for other data.
     if _is_this_machine(cluster, workspace):
         warnings += warn_about_space(
-            workspace, works, {one.asset: 1 for one in rows if one.asset not in took}
+            workspace, works, {one.asset: 1 for one in rows if one.asset not in built}
         )
     slowest = _list_slowest(rows, works)
     if as_json:
@@ -194,7 +195,7 @@ def plan(
     lengths = (f"{key}: {line}" for key, one in readings.items() for line in one.lines)
     for line in (*notes, *workspace.fit_note.splitlines(), *workspace.notes, *lengths):
         print(line)
-    _print_comparison(rows, works, took, cluster)
+    _print_comparison(rows, works, built, cluster)
     if memory:
         memory.print()
     if PAPER_TOKENS.keys() <= {row.asset for row in rows}:

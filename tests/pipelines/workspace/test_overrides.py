@@ -171,6 +171,8 @@ def find_examples():
             # These examples need a model that the user has trained or exported.
             if not overrides or re.search(r"\./my-model|/4f0c2a19|mine\.py", arguments):
                 continue
+            if words[0].startswith("./"):  # `nextscale run FOLDER` finds the sources itself.
+                overrides.insert(0, f"sources.t2i.uri={words[0]}")
             if recipe in shipped_recipes():
                 yield recipe, tuple(overrides)
             elif path in helps:
