@@ -44,7 +44,7 @@ _LARGE_SHARDS = {
 
 
 class Run(NamedTuple):
-    """A set of photos, and the settings that replace those of `list_settings`."""
+    """A set of photos, and the recipe overrides for its run."""
 
     photos: PhotoSet
     settings: Mapping[str, Any]
@@ -146,7 +146,7 @@ def record_costs(bench: Bench) -> None:
 
 
 def write_rates(bench: Bench) -> None:
-    """Fit the rates to the photo runs, and those of the other jobs to the runs of the other families."""
+    """Fit all rates and write `rates.json`. A job that the photo runs lack is fitted to the family runs."""
     cores, real = hardware()["cores"], [bench.measure(name) for name in ("real_small", "real_large")]
     cropped = [one["cropped"] / one["assets"]["t2i/captioned"]["records"] for one in real]
     # The large photos show the effect of cropping best, because their tars have little else.

@@ -1,4 +1,4 @@
-"""Measure the jobs that the photo runs lack: those of the other families, the trainings and the evaluations.
+"""Define the runs that measure the other families' curation, the trainings and the evaluations.
 
 Edits, subjects, videos and texts are synthetic scenes. Web pages and dialogues have photos.
 """

@@ -96,7 +96,7 @@ def measure_run(options: list[str], home: Path, selection: str = SELECTION) -> d
             raise subprocess.CalledProcessError(driver.returncode, command)
         output.seek(0)
         sizes = _measure_bytes(home, json.load(output)["assets"])
-    assets: dict[str, dict[str, float]] = defaultdict(Counter)  # type: ignore[arg-type]
+    assets = defaultdict[str, dict[str, float]](lambda: defaultdict(float))
     root = Path(dagster_home(str(home)), "measurements")
     for path in sorted(root.rglob("*.json"), key=lambda one: one.stat().st_mtime):
         one, end = Measurement.model_validate_json(path.read_bytes()), path.stat().st_mtime

@@ -45,7 +45,7 @@ def fit_rates(points: Sequence[Point], cores: int, terms: Sequence[str] = _TERMS
 
 
 def _fit_start(points: Sequence[Point], cores: int) -> Rate:
-    """Return the rate of a job whose time is that of its networks and of its start, such as a training."""
+    """Return a rate with only a start-up time, for a job such as a training that mostly runs networks."""
     seconds = (one.measured["seconds"] - one.network_seconds / min(one.work.workers, cores) for one in points)
     return Rate(start=round(max(0, mean(seconds)), 1))
 

@@ -15,7 +15,7 @@ MIN_RECORDS = 100
 """The number of records per output below which nothing is extrapolated."""
 
 MAX_SIZE_RATIO = 1.5
-"""The factor by which the planned records' mean size may differ from that of the measured ones."""
+"""The largest allowed ratio between the mean sizes of the planned and the measured records."""
 
 MAX_CAPTIONED_DIFFERENCE = 0.2
 """The amount by which the planned fraction of images with captions may differ from the measured one."""

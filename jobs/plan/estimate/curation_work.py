@@ -33,7 +33,7 @@ _REUSE_IMAGES = (
 """The jobs whose documents have images of their inputs' documents."""
 
 _READ_NO_IMAGES = ("curate.edit.subsets", "curate.text.score", "curate.text.mix")
-"""The jobs that read no images, apart from those that only decide."""
+"""The jobs that read no images although their `Step.only_decides` is false."""
 
 _PLUG_INS = ("curate.scores.run", "ingest.fetch.import_plugin")
 

@@ -51,7 +51,7 @@ class Cluster:
     min_records_on_worker: float = math.inf
     """The size from which drops are filtered in parallel. Smaller drops are filtered one after another."""
     has_measured_gpus: bool = True
-    """Whether the GPUs are those of this machine, so that the home's measured GPU times apply."""
+    """Whether the plan is for this machine's GPU model, to which the home's measured GPU times apply."""
 
 
 @dataclass(frozen=True)

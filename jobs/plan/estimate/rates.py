@@ -85,7 +85,7 @@ class Observed(NamedTuple):
     bytes: float | None = None
     """The bytes in the output's folder, which do not include caches."""
     core_seconds: float | None = None
-    """The CPU time, including that of networks on a CPU."""
+    """The total CPU time, which includes any networks that ran on a CPU."""
     serial_seconds: float | None = None
     gpu_seconds: float | None = None
     """The time for which the workers had a GPU. It is 0 if they had none."""

@@ -26,14 +26,7 @@ def fill_in_readings(draft: Draft, fit: Fit, survey_images: Callable[[], Records
 
     The values follow the recipe with the rest of the fit and the user's settings.
     """
-    rules = draft.fit_section.rules
-    places = [
-        (name, key)
-        for name in fit.parts
-        if name in rules
-        for key, one in rules[name].values.items()
-        if one == READINGS
-    ]
+    places = _list_derived_keys(draft, fit)
     if not places:
         return fit
     try:
@@ -57,16 +50,10 @@ def follow_longer_stages(draft: Draft, survey_images: Callable[[Recipe], Records
 
     Other stages keep their packs. The views change only with the first stage, since all stages read them.
     """
-    fit, rules = draft.layers.fit, draft.fit_section.rules
+    fit = draft.layers.fit
     if not (fit and draft.stored):
         return draft
-    derived = {
-        key
-        for name in fit.parts
-        if name in rules
-        for key, one in rules[name].values.items()
-        if one == READINGS
-    }
+    derived = {key for _, key in _list_derived_keys(draft, fit)}
     if not derived:
         return draft
     try:
@@ -94,6 +81,12 @@ def follow_longer_stages(draft: Draft, survey_images: Callable[[Recipe], Records
         for name, part in new.parts.items()
     }
     return draft.with_fit(fit.model_copy(update={"parts": parts}))
+
+
+def _list_derived_keys(draft: Draft, fit: Fit) -> list[tuple[str, str]]:
+    """Return the rule's name and the dotted key of each `$readings` in the rules that a fit applies."""
+    applied = ((name, rule) for name, rule in draft.fit_section.rules.items() if name in fit.parts)
+    return [(name, key) for name, rule in applied for key, one in rule.values.items() if one == READINGS]
 
 
 def _get_max_steps(stage: Stage) -> float:
