@@ -1,7 +1,7 @@
 """Decide in which precision a device computes.
 
-Training, the checks before a run and `plan` all call `choose_precision`. Master weights and optimizer state
-are always in fp32. A CPU computes in bf16 only if the recipe asks for it, which a fit does if
+Training, inference, the checks before a run and `plan` all call `choose_precision`. Master weights and
+optimizer state are always in fp32. A CPU computes in bf16 only if the recipe asks for it, which a fit does if
 `cpu_has_bf16`. This module does not import torch.
 """
 
@@ -15,7 +15,7 @@ from typing import Literal
 Capability = tuple[int, int]
 """A GPU's compute capability, as (major, minor). AMD's GPUs report 9 or more."""
 
-Precision = Literal["bfloat16", "float32"]
+Precision = Literal["bfloat16", "float16", "float32"]
 """The name of the torch dtype in which matrices are multiplied."""
 
 CPU_INFO = Path("/proc/cpuinfo")
@@ -27,13 +27,23 @@ _LIMITS_WITHOUT_BF16 = {"SSE41", "AVX", "AVX2", "AVX2_VNNI", "AVX2_VNNI_2", "AVX
 """The values of `ONEDNN_MAX_CPU_ISA` that keep torch's CPU kernels from using the bf16 instructions."""
 
 
-def choose_precision(capability: Capability | None) -> Precision:
+def choose_precision(capability: Capability | None, allow_fp16: bool = False) -> Precision:
     """Return the precision for a GPU of this compute capability, or for a CPU if the capability is None.
 
     GPUs have bf16 arithmetic from Ampere (8.0) on. On older GPUs, `torch.cuda.is_bf16_supported()` is true
-    as well, but torch only emulates bf16 there, and cannot compile it.
+    as well, but torch only emulates bf16 there, and cannot compile it. Volta (7.0) and Turing (7.5) have
+    tensor cores for fp16 alone. Earlier GPUs have none, and most of them are far slower in fp16 than in fp32.
+
+    Args:
+        capability: the GPU's compute capability.
+        allow_fp16: whether the work is safe in fp16, whose largest value is 65,504. A network's activations
+            must stay below that value, and a training must scale its loss.
     """
-    return "bfloat16" if capability is not None and capability >= (8, 0) else "float32"
+    if capability is None or capability < (7, 0):
+        return "float32"
+    if capability >= (8, 0):
+        return "bfloat16"
+    return "float16" if allow_fp16 else "float32"
 
 
 def cpu_has_bf16() -> bool:

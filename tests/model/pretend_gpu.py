@@ -45,6 +45,7 @@ _ATTRIBUTES = {"device": CUDA, "is_cuda": True, "is_cpu": False}
 _FROM_PYTHON_DATA = {"tensor", "as_tensor", "asarray", "new_tensor"}
 _AUTOCAST_TO_FP32 = {"group_norm", "layer_norm", "rms_norm", "softmax", "log_softmax", "sum", "pow", "exp"}
 """The functions that our networks use, and that autocast runs in fp32 on a GPU but not on a CPU."""
+_HALVES = (torch.bfloat16, torch.float16)
 _COMPOSITE = torch._C.DispatchKey.CompositeImplicitAutograd
 
 
@@ -204,7 +205,7 @@ class _Functions(TorchFunctionMode):
         if reads_gpu and name == "__deepcopy__":
             return args[0].detach().clone().requires_grad_(args[0].requires_grad)
         if reads_gpu and name in _AUTOCAST_TO_FP32 and torch.is_autocast_enabled("cuda"):
-            args = [x.float() if isinstance(x, Tensor) and x.dtype == torch.bfloat16 else x for x in args]
+            args = [x.float() if isinstance(x, Tensor) and x.dtype in _HALVES else x for x in args]
         has_autocast = reads_gpu and (torch.is_autocast_enabled("cuda") or torch.is_autocast_enabled("cpu"))
         with (
             self._operators.calling(reads_gpu, to_gpu),

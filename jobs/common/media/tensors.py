@@ -34,25 +34,26 @@ def to_images(images_BCHW: Tensor) -> list[Image.Image]:
     return [Image.fromarray(p) for p in ((pixels_BHWC + 1) * 127.5).round().clip(0, 255).astype(np.uint8)]
 
 
-def compute_dtype(device: torch.device) -> torch.dtype:
-    """Return the dtype in which a device multiplies matrices: bfloat16 if it is a GPU that has it, else fp32.
+def compute_dtype(device: torch.device, allow_fp16: bool = False) -> torch.dtype:
+    """Return the dtype in which a device multiplies matrices, as `choose_precision` decides it.
 
     On a machine without GPUs, `cuda` stands for a GPU that has bfloat16.
     """
     if device.type == "cuda" and not torch.cuda.is_available():
         return torch.bfloat16
     capability = torch.cuda.get_device_capability(device) if device.type == "cuda" else None
-    dtype: torch.dtype = getattr(torch, choose_precision(capability))
+    dtype: torch.dtype = getattr(torch, choose_precision(capability, allow_fp16))
     return dtype
 
 
 def mixed_precision(device: torch.device, dtype: torch.dtype | None = None) -> torch.autocast:
-    """Return an autocast context that computes in `dtype`, which is bfloat16 or float32.
+    """Return an autocast context that computes in `dtype`, which is bfloat16, float16 or float32.
 
     The default is the device's `compute_dtype`. Weights, gradients and the optimizer state stay in float32.
     """
-    is_mixed = (dtype or compute_dtype(device)) == torch.bfloat16
-    return torch.autocast(device.type, torch.bfloat16, enabled=is_mixed)
+    dtype = dtype or compute_dtype(device)
+    is_mixed = dtype in (torch.bfloat16, torch.float16)
+    return torch.autocast(device.type, dtype if is_mixed else torch.bfloat16, enabled=is_mixed)
 
 
 @contextmanager
