@@ -101,6 +101,8 @@ _STEPS = {
     "learning_rate": "The step's learning rate.",
     "gradient_norm": "Gradient norm, before clipping.",
     "skipped": "1 if the step was skipped because its gradient was too large or not finite.",
+    "gradient_scale": "The loss scale of a step in float16.",
+    "overflow": "1 if the step was skipped because its gradient overflowed float16.",
 }
 
 _TOKENIZER = _STEPS | {

@@ -2,7 +2,8 @@
 
 Ranks hold different numbers of tokens, so the loss is normalised by the total token weight over all ranks.
 The gradients then equal those of a single process with all the data. The optimizer works on fp32 weights. To
-compute in bf16, DeepSpeed keeps a bf16 copy of the weights, and plain PyTorch uses autocast.
+compute in bf16 or fp16, DeepSpeed keeps a copy of the weights in that dtype, and plain PyTorch uses autocast.
+In fp16, both scale the loss as `loss_scale.py` describes.
 """
 
 from __future__ import annotations
@@ -28,6 +29,14 @@ from nextscale.jobs.train.deepspeed_setup import (
     overlapped_bucket,
 )
 from nextscale.jobs.train.loop import is_sound
+from nextscale.jobs.train.loss_scale import (
+    GROWTH_INTERVAL,
+    INITIAL_SCALE,
+    MIN_SCALE,
+    SCALE_STATE,
+    LossScale,
+    read_loss_scale,
+)
 from nextscale.jobs.train.optimizer import (
     BETAS,
     MOMENTS,
@@ -60,6 +69,9 @@ class Engine(Protocol):
     Batches are packs, unless the engine was started with a custom loss.
     """
 
+    loss_scale: LossScale | None
+    """The state of loss scaling before the next update, or None unless the engine computes in fp16."""
+
     def update(
         self, batches: Sequence[Any], total_weight: float, rate: float, most_norm: float = math.inf
     ) -> tuple[list[Any], float]:
@@ -72,7 +84,8 @@ class Engine(Protocol):
             most_norm: the maximum gradient norm, before clipping.
 
         Returns:
-            The loss report of each batch, and the global gradient norm before clipping.
+            The loss report of each batch, and the global gradient norm before clipping. The norm is without
+            the loss scale, and is not finite if the gradient overflowed.
         """
         ...
 
@@ -84,7 +97,10 @@ class Engine(Protocol):
         ...
 
     def tensors(self) -> Iterator[tuple[str, Tensor]]:
-        """Yield the trainable fp32 weights by name, and their optimizer state as `<name>/<state key>`."""
+        """Yield the trainable fp32 weights by name, and their optimizer state as `<name>/<state key>`.
+
+        In fp16, the loss scale follows as `SCALE_STATE`.
+        """
         ...
 
     def local_tensors(self) -> Iterator[NamedTensor]:
@@ -130,7 +146,7 @@ def start_engine(
             weights (3). None trains without DeepSpeed, which is faster for a single process on a CPU.
         weight_decay: the weight decay of matrices.
         batches: the number of micro-batches per process and step.
-        dtype: the dtype to compute in, fp32 or bf16. All processes must pass the same.
+        dtype: the dtype to compute in: fp32, bf16 or fp16. All processes must pass the same.
         new_rate: the learning rate of the weights added for images, relative to that of the other weights.
         offload: whether DeepSpeed keeps and updates the fp32 weights and optimizer state in CPU memory.
         loss: the function to minimise, given the model and a batch. None uses the standard loss on packs.
@@ -179,9 +195,14 @@ class _LocalEngine:
         threads: int = 1,
     ) -> None:
         self._model, self._world, self._dtype, self._loss = model, world, dtype, loss
-        self._threads = BatchThreads(threads) if threads > 1 else None
+        is_scaled = dtype == torch.float16
+        self._threads = BatchThreads(threads) if threads > 1 and not is_scaled else None
+        self._scaler = torch.amp.GradScaler(
+            world.device.type, INITIAL_SCALE, growth_interval=GROWTH_INTERVAL, enabled=is_scaled
+        )
+        self.loss_scale = LossScale(INITIAL_SCALE, 0) if is_scaled else None
         world.copy_from_first(model.parameters())
-        self._optimizer = GroupedOptimizer(groups, dtype, stacked=threads > 1)
+        self._optimizer = GroupedOptimizer(groups, dtype, stacked=threads > 1 or world.device.type == "cuda")
         # Each process computes Muon's updates itself, and different GPU models round them differently.
         self._replicas_drift = world.size > 1 and world.has_mixed_devices()
 
@@ -199,15 +220,17 @@ class _LocalEngine:
         else:
             for batch in batches:
                 reports.append(self._forward(batch))
-                torch.autograd.backward(reports[-1].loss_sum / total_weight)
+                torch.autograd.backward(self._scaler.scale(reports[-1].loss_sum / total_weight))
         if self._world.size > 1:
             for p in trained:
                 p.grad = torch.zeros_like(p) if p.grad is None else p.grad
                 torch.distributed.all_reduce(p.grad)
-        # A sum of this many squares is too inexact in fp32, so only the norms of single rows use fp32.
-        rows = [torch.linalg.vector_norm(p.grad, dim=-1).flatten() for p in trained if p.grad is not None]
-        norm_on_device = torch.linalg.vector_norm(torch.cat(rows), dtype=torch.float64)
-        norm = float(norm_on_device)  # This is the update's only wait for a GPU.
+        self._scaler.unscale_(self._optimizer)  # type: ignore[arg-type]
+        norm_on_device = _compute_norm([p.grad for p in trained if p.grad is not None])
+        self._scaler.update()
+        norm = float(norm_on_device)  # This is the update's only wait for a GPU's computations.
+        if state := self._scaler.state_dict():
+            self.loss_scale = LossScale(state["scale"], state["_growth_tracker"])
         if norm > GRADIENT_CLIP:
             nn.utils.clip_grads_with_norm_(trained, GRADIENT_CLIP, norm_on_device)
         set_rates(self._optimizer, rate)
@@ -227,6 +250,7 @@ class _LocalEngine:
             yield name, parameter
             for moment, value in self._optimizer.export_state(parameter).items():
                 yield f"{name}/{moment}", value
+        yield from _list_scale_state(self)
 
     def local_tensors(self) -> Iterator[NamedTensor]:
         return self.tensors()
@@ -235,6 +259,10 @@ class _LocalEngine:
         for name, parameter in _trainable(self._model).items():
             parameter.data.copy_(tensors[name])
             self._optimizer.restore_state(name, parameter, tensors, steps)
+        if self.loss_scale and (saved := read_loss_scale(tensors)):
+            self.loss_scale = LossScale(saved.scale, saved.good_steps % GROWTH_INTERVAL)
+            own = {"scale": saved.scale, "_growth_tracker": self.loss_scale.good_steps}
+            self._scaler.load_state_dict(self._scaler.state_dict() | own)
 
     def save_model(self, folder: str) -> None:
         if self._world.rank == 0:
@@ -269,6 +297,13 @@ def zero_config(
         "zero_force_ds_cpu_optimizer": False,
         # In `BF16_Optimizer`, each bf16 gradient is freed once it is added to the fp32 ones.
         "bf16": {"enabled": dtype == torch.bfloat16, "immediate_grad_update": True},
+        "fp16": {
+            "enabled": dtype == torch.float16,
+            "initial_scale_power": int(math.log2(INITIAL_SCALE)),
+            "loss_scale_window": GROWTH_INTERVAL,
+            "hysteresis": 1,
+            "min_loss_scale": int(MIN_SCALE),
+        },
         # Sums over many ranks and batches lose too much in bf16.
         "data_types": {"grad_accum_dtype": "fp32"},
         "communication_data_type": "fp32",
@@ -358,6 +393,9 @@ class _ZeroEngine:
             optimizer._lazy_init_hp_params_optimizer_state()
         if dtype != torch.float32:  # DeepSpeed made its fp32 weights from the rounded ones
             self._assign(world.read_on_first(weights, shapes))
+        self.loss_scale = LossScale(INITIAL_SCALE, 0) if dtype == torch.float16 else None
+        if self.loss_scale:  # The loop stops at that scale, with an error that says what to change.
+            optimizer.loss_scaler.raise_error_at_min_scale = False
 
     def update(
         self, batches: Sequence[Any], total_weight: float, rate: float, most_norm: float = math.inf
@@ -376,7 +414,11 @@ class _ZeroEngine:
             self._engine.backward(loss, scale_wrt_gas=False)
             self._engine.step()  # updates the weights only after the last batch
             reports.append(report)
-        norm = float(self._engine.get_global_grad_norm())
+        if self.loss_scale:
+            scaler = self._engine.optimizer.loss_scaler
+            self.loss_scale = LossScale(scaler.cur_scale, scaler.cur_iter - scaler.last_overflow_iter - 1)
+        has_overflowed = self.loss_scale and self._engine.optimizer.overflow
+        norm = math.inf if has_overflowed else float(self._engine.get_global_grad_norm())
         if self._offload and not math.isfinite(norm):
             # DeepSpeed skips the update in this case, but would add the next step's gradients to these.
             gradients = self._engine.optimizer.averaged_gradients
@@ -397,12 +439,14 @@ class _ZeroEngine:
             yield name, safe_get_full_fp32_param(parameter)
             for moment in MOMENTS:
                 yield f"{name}/{moment}", safe_get_full_optimizer_state(parameter, moment)
+        yield from _list_scale_state(self)
 
     def local_tensors(self) -> Iterator[NamedTensor]:
         for name, parameter in _trainable(self._model).items():
             for key, moment in ((name, None), *((f"{name}/{one}", one) for one in MOMENTS)):
                 shard = self._get_shard(parameter, moment)
                 yield key, shard if self._world.size > 1 else shard.values.view(shard.shape)
+        yield from _list_scale_state(self)
 
     def _get_shard(self, parameter: Any, moment: str | None) -> TensorShard:
         """Return this process's shard of a parameter's optimizer state, or of its fp32 weight for None."""
@@ -432,6 +476,9 @@ class _ZeroEngine:
             for name in (key, *(f"{key}/{moment}" for moment in MOMENTS))
         }
         self._assign(self._world.read_once(tensors, shapes))
+        if self.loss_scale and (saved := self._world.on_first(partial(read_loss_scale, tensors))):
+            self.loss_scale, scaler = saved, optimizer.loss_scaler
+            scaler.cur_scale, scaler.cur_iter, scaler.last_overflow_iter = saved.scale, saved.good_steps, -1
 
     def _assign(self, tensors: Iterable[tuple[str, Tensor]]) -> None:
         """Overwrite the fp32 weights and optimizer state, then refresh the forward pass's weights."""
@@ -491,6 +538,20 @@ def original_linear() -> Iterator[None]:
         yield
     finally:
         functional.linear = linear
+
+
+def _compute_norm(gradients: Sequence[Tensor]) -> Tensor:
+    """Return the fp64 norm of all gradients together, on their device."""
+    if gradients[0].is_cuda:  # A GPU adds squares in a tree, which is exact enough, and needs few launches.
+        return torch.linalg.vector_norm(torch.stack(torch._foreach_norm(gradients)), dtype=torch.float64)
+    # A CPU's sum of this many squares is too inexact in fp32, so only the norms of single rows use fp32.
+    rows = [torch.linalg.vector_norm(gradient, dim=-1).flatten() for gradient in gradients]
+    return torch.linalg.vector_norm(torch.cat(rows), dtype=torch.float64)
+
+
+def _list_scale_state(engine: Engine) -> list[tuple[str, Tensor]]:
+    """Return the loss scale as a checkpoint's named tensor, or nothing if the engine has none."""
+    return [(SCALE_STATE, engine.loss_scale.to_tensor())] if engine.loss_scale else []
 
 
 def _trainable(model: nn.Module) -> dict[str, nn.Parameter]:

@@ -26,6 +26,7 @@ from nextscale.infra.outputs.manifest import digest, input_hashes
 from nextscale.jobs.train.allocator import keep_freed_memory
 from nextscale.jobs.train.ceiling import LossCeiling
 from nextscale.jobs.train.checkpoints import Checkpoints
+from nextscale.jobs.train.loss_scale import OVERFLOW_METRIC, SCALE_METRIC, describe_overflows
 from nextscale.jobs.train.publish import Row, loss_names, to_table
 from nextscale.jobs.train.so_far import name_of
 from nextscale.jobs.train.tensor_shards import NamedTensor
@@ -131,7 +132,8 @@ class Trainer(Protocol[D]):
         """Run one training step, skipping the update if its gradient norm is above `most_norm` or not finite.
 
         Returns:
-            The step's metrics over all processes, including `loss` and `gradient_norm`.
+            The step's metrics over all processes, including `loss` and `gradient_norm`. A training in fp16
+            adds `SCALE_METRIC`.
         """
         ...
 
@@ -160,6 +162,7 @@ def train_to_end(
     ceiling: LossCeiling | None = None,
     other_way: str = "",
     resumed_steps: int = 0,
+    precision_key: str = "",
 ) -> Ending:
     """Train from the newest checkpoint to the last step, and then publish the model.
 
@@ -167,11 +170,12 @@ def train_to_end(
     above the `ceiling`, periodic checkpoints are not saved, so that they do not displace good ones.
     `other_way` is the advice to log if the training starts from scratch although a run with other settings
     exists. In that text, `{model}` stands for the other run's name. The first `resumed_steps` steps read
-    other data, so their losses and gradients do not count as typical.
+    other data, so their losses and gradients do not count as typical. `precision_key` is the recipe key that
+    switches a training from fp16 to fp32.
 
     Returns:
         None if the training finished, a `Pause` if more workers could join, or an error if the training
-        diverged or was stopped.
+        diverged, kept overflowing or was stopped.
     """
     keep_freed_memory()
     with trainer.checkpoints as checkpoints:
@@ -182,7 +186,7 @@ def train_to_end(
         world.show(PastMetrics(rows.copy()))
         if not rows and world.rank == 0:
             _log_if_starting_over(world, checkpoints, other_way)
-        own = rows[resumed_steps:]
+        own = _drop_overflows(rows[resumed_steps:])
         with closing(trainer.load(range(len(rows), steps))) as loaded:
             for step in range(len(rows), steps):
                 start = time.monotonic()
@@ -190,17 +194,18 @@ def train_to_end(
                 waited = time.monotonic() - start
                 most_norm = largest_norm(own)
                 rows.append(_mark_if_skipped(world, trainer.step(step, data, most_norm), most_norm))
-                own.append(rows[-1])
-                length = steps - resumed_steps
-                if what := _describe_divergence(own, length) or (ceiling and ceiling.broken(own, length)):
-                    return trainer.diverged(step, what)
+                own += _drop_overflows(rows[-1:])
+                if error := _find_overflow_error(rows, steps, resumed_steps, precision_key) or (
+                    _find_divergence_error(trainer, step, own, len(own) + steps - len(rows), ceiling)
+                ):
+                    return error
                 seconds = time.monotonic() - start
                 live = {"data_wait": waited / seconds} | trainer.speed(rows[-1], seconds)
                 if world.device.type == "cuda":
                     live["gpu_memory_gib"] = torch.cuda.max_memory_allocated() / 2**30
                 world.tell(step + 1, steps, _losses_first(rows[-1]) | live)
                 is_due = is_saved(step, steps, checkpoint_every, checkpoints)
-                if is_due and ceiling and ceiling.is_above(own):
+                if is_due and ceiling and own and ceiling.is_above(own):
                     is_due = step + 1 == steps or checkpoints.keeps(step + 1)
                 stops = step + 1 < steps and world.should_stop()
                 if is_due or stops:
@@ -255,9 +260,35 @@ def _mark_if_skipped(world: World, row: Row, most_norm: float) -> Row:
     if is_sound(norm, most_norm):
         return row
     finite = {name: value for name, value in row.items() if math.isfinite(value)}
+    if SCALE_METRIC in row and not math.isfinite(norm):
+        lowered = f"the loss scale is halved to {row[SCALE_METRIC] / 2:g}"
+        world.log(f"step {row['step']:.0f} is skipped: its gradient overflowed float16, so {lowered}")
+        return finite | {"skipped": 1.0, OVERFLOW_METRIC: 1.0}
     why = f"{norm:.3g}, above {most_norm:.3g}" if math.isfinite(norm) else "not finite"
     world.log(f"step {row['step']:.0f} is skipped: its gradient norm is {why}")
     return finite | {"skipped": 1.0}
+
+
+def _drop_overflows(rows: Sequence[Row]) -> list[Row]:
+    """Leave out the steps that overflowed in fp16, which is routine and says nothing about divergence."""
+    return [row for row in rows if OVERFLOW_METRIC not in row]
+
+
+def _find_overflow_error(rows: Sequence[Row], steps: int, resumed_steps: int, key: str) -> UserError | None:
+    """Return an error that names the recipe key for fp32, if the training cannot go on in fp16."""
+    if OVERFLOW_METRIC in rows[-1] and (
+        what := describe_overflows(rows[resumed_steps:], steps - resumed_steps)
+    ):
+        return UserError(f"{what}, at step {len(rows)}", "training", f"Resume in float32: --set {key}=fp32")
+    return None
+
+
+def _find_divergence_error(
+    trainer: Trainer[Any], step: int, rows: Sequence[Row], steps: int, ceiling: LossCeiling | None
+) -> UserError | None:
+    """Return the trainer's error if the gradients or the losses up to `step` show divergence."""
+    what = _describe_divergence(rows, steps) or (ceiling and ceiling.broken(rows, steps))
+    return trainer.diverged(step, what) if what else None
 
 
 def _describe_divergence(rows: Sequence[Row], steps: int) -> str | None:

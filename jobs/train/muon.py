@@ -9,14 +9,17 @@ Shapes: I inputs and O outputs of a linear layer, L layers of one shape.
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable
-from typing import Any
+from collections.abc import Callable, Iterator, Sequence
+from typing import Any, cast
 
 import torch
 from torch import Tensor
 
 _COEFFICIENTS = (3.4445, -4.7750, 2.0315)
 _ITERATIONS = 5
+
+MAX_STACKED = 2**25
+"""The maximum number of elements in a stack of matrices. A larger stack would only cost memory."""
 
 
 class Muon(torch.optim.Muon):
@@ -38,27 +41,42 @@ class Muon(torch.optim.Muon):
         """Apply one Muon update to every matrix that has a gradient."""
         assert closure is None
         for group in self.param_groups:
-            stacks: defaultdict[object, list[Tensor]] = defaultdict(list)
-            for weight_OI in group["params"]:
-                if weight_OI.grad is not None:
-                    stacks[weight_OI.shape if self._stacked else id(weight_OI)].append(weight_OI)
-            for weights in stacks.values():
-                directions = [self._advance_momentum(one_OI, group["momentum"]) for one_OI in weights]
-                if self._stacked:
-                    updates = orthogonal(torch.stack(directions), self._dtype).unbind()
-                else:
-                    updates = (orthogonal(directions[0], self._dtype),)
-                for weight_OI, update_OI in zip(weights, updates, strict=True):
-                    weight_OI.mul_(1 - group["lr"] * group["weight_decay"])
-                    weight_OI.add_(update_OI, alpha=-update_scale(group["lr"], weight_OI))
+            matrices = [weight_OI for weight_OI in group["params"] if weight_OI.grad is not None]
+            for weights in group_by_shape(matrices, self._stacked):
+                directions = self._advance_momentum(weights, group["momentum"])
+                updates = orthogonalise_all(directions, self._dtype, self._stacked)
+                torch._foreach_mul_(weights, 1 - group["lr"] * group["weight_decay"])
+                torch._foreach_add_(weights, updates, alpha=-update_scale(group["lr"], weights[0]))
 
-    def _advance_momentum(self, weight_OI: Tensor, momentum: float) -> Tensor:
-        """Add a matrix's gradient to its momentum, and return Nesterov's direction [O, I]."""
-        assert weight_OI.grad is not None
-        state = self.state[weight_OI]
-        if not state:
-            state["momentum_buffer"] = torch.zeros_like(weight_OI)
-        return weight_OI.grad.lerp(state["momentum_buffer"].lerp_(weight_OI.grad, 1 - momentum), momentum)
+    def _advance_momentum(self, weights: list[Tensor], momentum: float) -> Sequence[Tensor]:
+        """Add each matrix's gradient to its momentum, and return Nesterov's directions [O, I]."""
+        for weight_OI in weights:
+            if not self.state[weight_OI]:
+                self.state[weight_OI]["momentum_buffer"] = torch.zeros_like(weight_OI)
+        gradients = [cast(Tensor, weight_OI.grad) for weight_OI in weights]
+        means = [self.state[weight_OI]["momentum_buffer"] for weight_OI in weights]
+        torch._foreach_lerp_(means, gradients, 1 - momentum)
+        return torch._foreach_lerp(gradients, means, momentum)
+
+
+def group_by_shape(matrices: Sequence[Tensor], stacked: bool) -> Iterator[list[Tensor]]:
+    """Yield the matrices in lists of one shape that fit into a stack, or one by one unless `stacked`."""
+    shapes: defaultdict[torch.Size, list[Tensor]] = defaultdict(list)
+    for matrix_OI in matrices:
+        shapes[matrix_OI.shape].append(matrix_OI)
+    for shape, equal in shapes.items():
+        size = max(1, MAX_STACKED // shape.numel()) if stacked else 1
+        yield from (equal[start : start + size] for start in range(0, len(equal), size))
+
+
+def orthogonalise_all(matrices: Sequence[Tensor], dtype: torch.dtype, stacked: bool) -> Sequence[Tensor]:
+    """Apply `orthogonal` to matrices [O, I] of one shape, in a single stack if `stacked`."""
+    if not stacked:
+        return [orthogonal(matrix_OI, dtype) for matrix_OI in matrices]
+    updates_LOI = orthogonal(torch.stack(list(matrices)), dtype)
+    if updates_LOI.is_cuda:  # `_foreach_add_` is one kernel only for tensors of equal dtype and strides.
+        updates_LOI = updates_LOI.to(matrices[0].dtype, copy=True, memory_format=torch.contiguous_format)
+    return updates_LOI.unbind()
 
 
 def update_scale(rate: float, weight_OI: Tensor) -> float:
@@ -71,14 +89,14 @@ def orthogonal(matrix_OI: Tensor, dtype: torch.dtype = torch.float32) -> Tensor:
 
     The argument may also be a stack of matrices [L, O, I].
 
-    With `dtype` bf16, the iteration and its result are in bf16. Otherwise they have the matrix's dtype.
+    With `dtype` bf16 or fp16, the iteration and its result are in that dtype, and otherwise in the matrix's.
     """
     norm = matrix_OI.norm() if matrix_OI.ndim == 2 else matrix_OI.norm(dim=(1, 2), keepdim=True)
     x = matrix_OI / norm.clamp(min=1e-7)
     is_tall = x.shape[-2] > x.shape[-1]
     x = x.mT if is_tall else x
-    if dtype == torch.bfloat16:
-        x = _iterate_in_bf16(x)
+    if dtype in (torch.bfloat16, torch.float16):
+        x = _iterate_in_half(x.to(dtype))
     elif x.shape[-1] > 1.5 * x.shape[-2]:
         x = _all_factors(x @ x.mT) @ x
     else:
@@ -88,14 +106,13 @@ def orthogonal(matrix_OI: Tensor, dtype: torch.dtype = torch.float32) -> Tensor:
     return found
 
 
-def _iterate_in_bf16(x: Tensor) -> Tensor:
-    """Run all Newton-Schulz iterations in bf16 on a matrix that is not taller than wide.
+def _iterate_in_half(x: Tensor) -> Tensor:
+    """Run all Newton-Schulz iterations in half precision on a matrix that is not taller than wide.
 
-    The shortcut of `_all_factors` would diverge in bf16, where rounding gives a Gram matrix negative
+    The shortcut of `_all_factors` would diverge there, because rounding gives a Gram matrix negative
     eigenvalues.
     """
     a, b, c = _COEFFICIENTS
-    x = x.bfloat16()
     for _ in range(_ITERATIONS):
         gram = x @ x.mT
         x = _add_product(x, _add_product(gram, gram, gram, b, c), x, a, 1)

@@ -32,13 +32,13 @@ from nextscale.infra.outputs.manifest import (
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.fingerprints.places import as_compared
 from nextscale.jobs.common.formats.token_readers import PackReader
-from nextscale.jobs.common.media.tensors import compute_dtype, computing_on
+from nextscale.jobs.common.media.tensors import computing_on
 from nextscale.jobs.common.runtime.prefetch import load_ahead, spare_cores
 from nextscale.jobs.common.runtime.units import release_idle_workers
 from nextscale.jobs.compat.legacy_trainings import continues_first_release
 from nextscale.jobs.train.base_model import base_of
 from nextscale.jobs.train.ceiling import LossCeiling
-from nextscale.jobs.train.checkpoints import KEPT, best_step, read_resumed
+from nextscale.jobs.train.checkpoints import KEPT, Saved, best_step, read_resumed
 from nextscale.jobs.train.document_losses import MOST_HELD_OUT as MOST_HELD_OUT
 from nextscale.jobs.train.document_losses import DocumentLoss, publish_document_losses
 from nextscale.jobs.train.engine import original_linear, start_engine
@@ -54,11 +54,15 @@ from nextscale.jobs.train.loop import (
     sharing_task,
     train_to_end,
 )
+from nextscale.jobs.train.loss_scale import SCALE_METRIC
 from nextscale.jobs.train.merged_lora import FACTORS
 from nextscale.jobs.train.modality_losses import by_modality
 from nextscale.jobs.train.optimizer_settings import OPTIMIZERS
 from nextscale.jobs.train.out_of_memory import for_stage
 from nextscale.jobs.train.pack_shuffle import POSITIONS, find_first_position
+from nextscale.jobs.train.precision import PADDED_TO as PADDED_TO
+from nextscale.jobs.train.precision import choose_training_dtype
+from nextscale.jobs.train.precision import how_to_compute as how_to_compute
 from nextscale.jobs.train.prose_loss import ProseWatch, is_prose_measured
 from nextscale.jobs.train.prose_record import PROSE_METRIC
 from nextscale.jobs.train.publish import (
@@ -105,12 +109,6 @@ MAX_DIVIDED_PARAMETERS = 20_000_000
 """The size of the largest model whose packs are divided among threads, each of which has its own gradients.
 
 The operations of a larger model are long enough for threads to share.
-"""
-
-PADDED_TO = 1024
-"""The multiple that sequence lengths are padded to on GPUs.
-
-Padding adds 2.5% more positions, and in return kernels are compiled for only a few lengths.
 """
 
 
@@ -208,12 +206,8 @@ def train(world: World, task: Task[TrainSettings]) -> Ending:
             trainer.ceiling,
             other_way,
             stage.resumed_steps,
+            f"stages.{task.settings.stage_name}.gpu_precision",
         )
-
-
-def how_to_compute(device: torch.device) -> tuple[torch.dtype, int | None]:
-    """Return the compute dtype for a device, and the multiple to pad batch lengths to (None: no padding)."""
-    return compute_dtype(device), PADDED_TO if device.type == "cuda" else None
 
 
 class _Trainer:
@@ -239,9 +233,12 @@ class _Trainer:
         self._order = PackOrder(
             len(reader), stage.packs_per_step, world.size, task.seed, permuted, stage.resumed_steps, position
         )
-        dtype, multiple = how_to_compute(world.device)
-        if world.device.type == "cpu" and stage.cpu_precision == "bf16":
-            dtype = torch.bfloat16
+        self.checkpoints = shared_checkpoints(
+            task, world, partial(learning_rate_of, stage), task.settings.keeps
+        )
+        self._resumed = self._load_checkpoint()
+        dtype = choose_training_dtype(world, self._resumed, stage.gpu_precision, stage.cpu_precision)
+        _, multiple = how_to_compute(world.device)
         config, dropout, reweight = self.model.config, stage.caption_dropout, stage.scale_reweight
         self._loader = PackLoader(reader, task.seed, config, dropout, reweight, multiple, self._count_parts())
         self._sizes = {  # counted before the engine shards the parameters
@@ -260,7 +257,7 @@ class _Trainer:
             zero_stage,
             stage.weight_decay,
             self._order.share,
-            world.agree_on_dtype(dtype),
+            dtype,
             new_rate,
             bool(stage.offload_optimizer),
             decay_embeddings=stage.decay_embeddings,
@@ -288,9 +285,6 @@ class _Trainer:
             self._samples = TrainingSamples(
                 task.sampler, world, task.output, stage.steps, at_checkpoints, has_weights=zero_stage != 3
             )
-        self.checkpoints = shared_checkpoints(
-            task, world, partial(learning_rate_of, stage), task.settings.keeps
-        )
 
     def _count_parts(self) -> int:
         """Return the maximum number of parts of a pack, each for one thread. With 1, packs stay whole."""
@@ -304,12 +298,8 @@ class _Trainer:
             stage.threads if self._task.inference.fast_kernels and is_alone and is_plain and is_small else 1
         )
 
-    def resume(self) -> list[Row]:
-        """Restore the newest checkpoint, and return the metrics so far (empty for a fresh start).
-
-        A stage that starts from another stage's checkpoint also takes over its optimizer state, provided that
-        the checkpoint has state for all trainable weights.
-        """
+    def _load_checkpoint(self) -> Saved | None:
+        """Open the newest checkpoint of this training, or else the checkpoint that `resume_from` names."""
         saved = self.checkpoints.load_newest(self._stage.steps, self.model.config)
         if saved is None and (resumed := self._stage.locate_resumed_run(self._task.output)):
             saved = read_resumed(resumed, self._stage.resumed_steps, self._world, self.model.config)
@@ -318,6 +308,15 @@ class _Trainer:
                 f"continuing from step {self._stage.resumed_steps} of {name_of(resumed)}, on the current "
                 f"data. To train from step 1: nextscale run --set {key}=null"
             )
+        return saved
+
+    def resume(self) -> list[Row]:
+        """Restore the newest checkpoint, and return the metrics so far (empty for a fresh start).
+
+        A stage that starts from another stage's checkpoint also takes over its optimizer state, provided that
+        the checkpoint has state for all trainable weights.
+        """
+        saved, self._resumed = self._resumed, None
         if self.checkpoints.has_earlier_history:
             self._loader = replace(self._loader, spreads_views=False)
         before, rows = (to_rows(one.metrics) if one else [] for one in (self._first, saved))
@@ -365,8 +364,9 @@ class _Trainer:
         # At a learning rate of 0, a negative limit skips every update. Even a zero update would turn -0 into
         # 0.
         limit = most_norm if stage.learning_rate else -1.0
+        scale = {SCALE_METRIC: self._engine.loss_scale.scale} if self._engine.loss_scale else {}
         reports, norm = self._engine.update(packed, total_weight, rate, limit)
-        row = {"step": step + 1, "weight": total_weight, "learning_rate": rate, "gradient_norm": norm}
+        row = {"step": step + 1, "weight": total_weight, "learning_rate": rate, "gradient_norm": norm} | scale
         row |= average_losses(self._world, data, reports, self.model.config.max_scales)
         row |= self._expert_loads(reports)
         is_checkpoint = is_saved(step, stage.steps, stage.checkpoint_every, self.checkpoints)

@@ -243,9 +243,15 @@ class Stage(Section):
     so it is never turned on automatically.
     """
     cpu_precision: Literal["fp32", "bf16"] = Field(default="fp32", exclude_if=lambda name: name == "fp32")
-    """The precision of matrix products on a CPU. GPUs use bf16 if they support it.
+    """The precision of matrix products on a CPU.
 
     `bf16` is faster only with native instructions, so the recipe `photos` chooses it by the machine.
+    """
+    gpu_precision: Literal["auto", "fp32"] = Field(default="auto", exclude_if=lambda name: name == "auto")
+    """The precision of matrix products on a GPU.
+
+    `auto` is bf16, or fp16 with loss scaling on a GPU that has no bf16, such as a T4. Set `fp32` if the model
+    overflows in fp16. The training then resumes from its last checkpoint.
     """
     checkpoint_every: int = Field(default=200, ge=1)
     """The number of steps between checkpoints.
@@ -462,6 +468,7 @@ HOW_IT_RUNS = frozenset(
         "gradient_checkpointing",
         "compile",
         "cpu_precision",
+        "gpu_precision",
         "checkpoint_every",
         "keep_every",
     }

@@ -15,7 +15,7 @@ from typing import Any
 import torch
 from torch import Tensor
 
-from nextscale.jobs.train.muon import orthogonal, update_scale
+from nextscale.jobs.train.muon import group_by_shape, orthogonalise_all, update_scale
 from nextscale.jobs.train.optimizer import BETAS, MOMENTS
 from nextscale.jobs.train.world import World
 
@@ -42,13 +42,20 @@ def update_shard(
     directions_A = shard_S.new_empty(world.size * len(shard_S))
     torch.distributed.all_gather(list(directions_A.chunk(world.size)), shard_S.grad.lerp(mean_S, BETAS[0]))
     shard_S.mul_(1 - group["lr"] * group["weight_decay"])
-    for matrix_OI in group[MATRICES]:
-        if (link := matrix_OI._hp_mapping) is None:  # Other processes hold all of this matrix.
-            continue
-        in_shard, in_matrix = link.hp_fragment_address, link.lp_fragment_address
-        start = world.rank * len(shard_S) + in_shard.start - in_matrix.start
-        update_OI = orthogonal(directions_A[start : start + matrix_OI.numel()].view_as(matrix_OI), dtype)
-        shard_S.narrow(0, in_shard.start, in_shard.numel).add_(
-            update_OI.flatten().narrow(0, in_matrix.start, in_matrix.numel),
-            alpha=-update_scale(group["lr"], matrix_OI),
-        )
+    # A matrix without a mapping lies entirely in the shards of other processes.
+    own = [matrix_OI for matrix_OI in group[MATRICES] if matrix_OI._hp_mapping is not None]
+    matrices: list[Any]
+    for matrices in group_by_shape(own, stacked=shard_S.is_cuda):
+        directions, fragments, ranges = [], [], []
+        for matrix_OI in matrices:
+            in_shard, in_matrix = (
+                matrix_OI._hp_mapping.hp_fragment_address,
+                matrix_OI._hp_mapping.lp_fragment_address,
+            )
+            start = world.rank * len(shard_S) + in_shard.start - in_matrix.start
+            directions.append(directions_A[start : start + matrix_OI.numel()].view_as(matrix_OI))
+            fragments.append(shard_S.narrow(0, in_shard.start, in_shard.numel))
+            ranges.append(slice(in_matrix.start, in_matrix.start + in_matrix.numel))
+        updates = orthogonalise_all(directions, dtype, stacked=shard_S.is_cuda)
+        steps = [update_OI.flatten()[part] for update_OI, part in zip(updates, ranges, strict=True)]
+        torch._foreach_add_(fragments, steps, alpha=-update_scale(group["lr"], matrices[0]))

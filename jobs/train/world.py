@@ -109,11 +109,12 @@ class World:
         return int(self.sum(torch.tensor(int(flag)))) == self.size
 
     def agree_on_dtype(self, own: torch.dtype) -> torch.dtype:
-        """Return the dtype that all processes compute in: their `own`, or fp32 if any of them needs fp32.
+        """Return the dtype that all processes compute in: fp32 if any needs it, else fp16 if any does.
 
         Processes on different GPU models must exchange tensors of one dtype.
         """
-        return own if self.all(own != torch.float32) else torch.float32
+        in_fp32, in_fp16 = self.sum(torch.tensor([int(own == torch.float32), int(own == torch.float16)]))
+        return torch.float32 if in_fp32 else torch.float16 if in_fp16 else own
 
     def has_mixed_devices(self) -> bool:
         """Return whether the processes compute on different GPU models. All processes must call this."""

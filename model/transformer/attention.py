@@ -2,7 +2,7 @@
 
 The decoder calls attention as `attend(layer, queries, keys, values)` and knows nothing about masks.
 `layout.allowed` defines the mask. CPUs apply it to each document separately, and GPUs use FlexAttention over
-the whole pack, with the options of `flex_options.py`.
+the whole pack, with the options of `flex_options.py`. GPUs before Ampere use `bucketed_attention.py`.
 
 Shapes: T positions of a pack, L positions of a document, B samples, Q queries, S keys, H heads, G key and
 value heads, D width of a head.
@@ -20,6 +20,7 @@ from torch import Tensor
 from torch.nn.functional import pad, scaled_dot_product_attention
 
 from nextscale.model.autocast import cast_for_autocast, suspend_autocast
+from nextscale.model.transformer.bucketed_attention import BucketedAttention
 from nextscale.model.transformer.cpu_training import trains_on_cpu
 from nextscale.model.transformer.flex_options import choose_kernel_options, padded_head_width
 from nextscale.model.transformer.kernels import compiled_on_gpu
@@ -42,7 +43,10 @@ class Attend(Protocol):
 
 def pack_attention(batch: PackedBatch) -> Attend:
     """Return the fastest attention function for a pack on its device. Padding positions get zeros."""
-    return FlexPackedAttention(batch) if batch.document_T.is_cuda else PackedAttention(batch)
+    if not batch.document_T.is_cuda:
+        return PackedAttention(batch)
+    is_before_ampere = torch.cuda.get_device_capability(batch.document_T.device) < (8, 0)
+    return BucketedAttention(batch) if is_before_ampere else FlexPackedAttention(batch)
 
 
 class PackedAttention:

@@ -4,6 +4,9 @@ The forward pass handles the positions in chunks, computing logits, losses and a
 weighted sum. A chunk's logits are therefore computed once and then discarded, and the backward pass only
 scales the gradients. Losses and the heads' gradients are summed in fp32, whatever the dtype of the weights.
 
+In fp16, the loss scale and the division by the step's weight arrive only in the backward pass. Until then the
+gradients stay in fp32, because those of an unnormalised sum would overflow at any loss scale.
+
 The loss is returned as a sum and a sum of weights, so that ranks with different packs can normalise by the
 global sum.
 
@@ -40,6 +43,12 @@ _ALIGNED = 8
 """The number of which a head's rows must be a multiple for fast products on a GPU.
 
 Tensor cores are fast only if rows start at multiples of 16 bytes, which is 8 numbers in half precision.
+"""
+
+_FP16_PEAK = 2.0**15
+"""The value to which the largest possible gradient of a logit is raised in fp16.
+
+Most probabilities in a large vocabulary are below fp16's smallest normal number, 6e-5.
 """
 
 UseWeight = Callable[[Tensor, Tensor], Any]
@@ -146,13 +155,17 @@ class _WeightedCrossEntropy(torch.autograd.Function):
     ) -> tuple[Tensor, Tensor]:
         needs_hidden, _, _, _, *needs_heads = (learning and needed for needed in ctx.needs_input_grad)
         losses_P = hidden_PE.new_empty(len(hidden_PE), dtype=torch.float32)
-        grad_PE = torch.empty_like(hidden_PE) if needs_hidden else None
+        ctx.dtype, ctx.gain, kept, gained_P = hidden_PE.dtype, None, hidden_PE.dtype, weights_P
+        if hidden_PE.dtype == torch.float16 and len(weights_P):
+            ctx.gain = _FP16_PEAK / weights_P.max().clamp(min=1)
+            kept, gained_P = torch.float32, weights_P * ctx.gain
+        grad_PE = torch.empty_like(hidden_PE, dtype=kept) if needs_hidden else None
         grads_VE = [
             torch.zeros_like(head_VE, dtype=torch.float32) if needed else None
             for head_VE, needed in zip(heads_VE, needs_heads, strict=True)
         ]
         for piece, logits_pV in _logits(hidden_PE, heads_VE):
-            losses_P[piece] = _differentiate(logits_pV, targets_P[piece], weights_P[piece])
+            losses_P[piece] = _differentiate(logits_pV, targets_P[piece], gained_P[piece])
             parts = [
                 part_pV.to(hidden_PE.dtype)  # Convert each part separately, so that its rows are aligned.
                 for part_pV in torch.split(logits_pV, [len(h) for h in heads_VE], dim=1)
@@ -162,7 +175,7 @@ class _WeightedCrossEntropy(torch.autograd.Function):
             for part_pV, grad_VE in zip(parts, grads_VE, strict=True):
                 if grad_VE is not None:
                     _add_product(grad_VE, part_pV, hidden_PE[piece])
-        ctx.save_for_backward(grad_PE, *(None if g is None else g.to(hidden_PE.dtype) for g in grads_VE))
+        ctx.save_for_backward(grad_PE, *(None if g is None else g.to(kept) for g in grads_VE))
         ctx.mark_non_differentiable(losses_P)
         ctx.set_materialize_grads(False)
         return (losses_P * weights_P).sum(), losses_P
@@ -170,8 +183,18 @@ class _WeightedCrossEntropy(torch.autograd.Function):
     @staticmethod
     @once_differentiable
     def backward(ctx: Any, upstream: Tensor | None, _losses: None) -> tuple[Tensor | None, ...]:
-        grads = [None if g is None or upstream is None else g * upstream for g in ctx.saved_tensors]
+        if upstream is not None and ctx.gain is not None:
+            upstream = upstream / ctx.gain
+        grads = [
+            None if g is None or upstream is None else _scale(g, upstream, ctx.dtype)
+            for g in ctx.saved_tensors
+        ]
         return grads[0], None, None, None, *grads[1:]
+
+
+def _scale(gradient: Tensor, factor: Tensor, dtype: torch.dtype) -> Tensor:
+    """Multiply a gradient by a number, and round the result to `dtype` without a temporary copy."""
+    return torch.mul(gradient, factor, out=torch.empty_like(gradient, dtype=dtype))
 
 
 def _logits(hidden_PE: Tensor, heads_VE: Sequence[Tensor]) -> Iterator[tuple[slice, Tensor]]:
@@ -206,6 +229,8 @@ def _product(a: Tensor, b: Tensor) -> Tensor:
     # Memory estimates use the meta device as a GPU.
     if (a.is_cuda or a.is_meta) and a.dtype != torch.float32:
         return torch.mm(a, b, out_dtype=torch.float32)
+    if a.dtype == torch.float16:  # A CPU has no `out_dtype`, and the sum would overflow in fp16.
+        return torch.mm(a.float(), b.float())
     return torch.mm(a, b)
 
 

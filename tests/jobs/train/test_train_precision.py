@@ -22,7 +22,7 @@ from nextscale.model.transformer import model as transformer
 from nextscale.model.transformer.layout import ImagePart, TextPart, pack
 from nextscale.model.transformer.model import NextScaleTransformer
 
-BF16, FP32 = torch.bfloat16, torch.float32
+BF16, FP16, FP32 = torch.bfloat16, torch.float16, torch.float32
 PHOTOS = {
     "input_features": "accumulated",
     "context_mode": "final",
@@ -186,14 +186,14 @@ def test_compiled_layers_give_attention_bf16_and_learn_as_plain_ones(options, at
 
 
 @pytest.mark.parametrize(
-    ("capability", "dtype"), [((7, 0), FP32), ((7, 5), FP32), ((8, 0), BF16), ((12, 0), BF16)]
+    ("capability", "dtype"), [((6, 1), FP32), ((7, 0), FP16), ((7, 5), FP16), ((8, 0), BF16), ((12, 0), BF16)]
 )
 def test_a_gpu_computes_in_bf16_only_if_it_has_it_natively(capability, dtype):
     gpu = torch.device("cuda")
     with pretend_gpu(capability=capability):
         assert torch.cuda.is_bf16_supported()  # also on a T4, through emulation
         assert how_to_compute(gpu)[0] == dtype
-        with mixed_precision(gpu):
+        with mixed_precision(gpu, dtype):
             assert (torch.ones(2, 2, device=gpu) @ torch.ones(2, 2, device=gpu)).dtype == dtype
     assert how_to_compute(torch.device("cpu"))[0] == FP32
 

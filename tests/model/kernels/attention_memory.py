@@ -40,7 +40,7 @@ def measure_attention(library, capability, dtype, width, heads=(4, 2), lengths=(
     with fake_gpu(library, CARDS[capability], allocate_attention) as kernels, options, dense:
         for batch, length in zip(batches, lengths, strict=True):
             with torch.compiler.set_stance("force_eager"):  # Compiling the block mask would take longest.
-                attend = attention.pack_attention(move_to_gpu(batch))
+                attend = attention.FlexPackedAttention(move_to_gpu(batch))
             inputs = [
                 torch.empty(
                     length, count, width, dtype=getattr(torch, dtype), device="cuda", requires_grad=True

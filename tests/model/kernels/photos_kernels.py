@@ -2,6 +2,7 @@
 
 Usage: `photos_kernels.py LIBRARY attention|all CAPABILITY...`. `attention` compiles attention and its mask,
 and `all` also the rest of each layer. Only the decoder is run, because training compiles nothing else.
+Every card gets FlexAttention here, also those that train with another attention.
 
 Shapes: T positions of a pack, E hidden width.
 """
@@ -20,7 +21,7 @@ from fake_gpu import CARDS, fake_gpu, move_to_gpu
 from nextscale.jobs.common.recipe import read_recipe
 from nextscale.model.meta_init import allocate, init_on_meta
 from nextscale.model.scales import square
-from nextscale.model.transformer.attention import pack_attention
+from nextscale.model.transformer.attention import FlexPackedAttention
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.decoder import Decoder
 from nextscale.model.transformer.layout import ImagePart, TextPart, pack
@@ -38,7 +39,7 @@ TENSOR_CORE_INSTRUCTION = re.compile(r"\b(mma\.sync|wgmma\.mma_async|tcgen05\.mm
 
 
 def build_step(library, card, compile_layers):
-    """Run a step with fp32 weights, under bf16 autocast if the card has bf16, and describe its kernels."""
+    """Run a step with fp32 weights, under the card's autocast, and describe its kernels."""
     schedule = square([1, 2, 3, 4, 6, 8, 16, 32], cell=8)
     codes = np.zeros(schedule.tokens, np.int64)
     document = [TextPart([1] * 20), ImagePart(schedule, codes, codes)]
@@ -50,8 +51,10 @@ def build_step(library, card, compile_layers):
     with fake_gpu(library, card) as kernels:
         allocate(decoder, "cuda", torch.float32)
         x_TE = torch.empty(LENGTH, CONFIG.hidden, device="cuda", requires_grad=True)
-        with torch.autocast("cuda", torch.bfloat16, enabled=card.capability >= 80):
-            hidden_TE = decoder(x_TE, [x.to("cuda") for x in rotation], pack_attention(move_to_gpu(batch)))
+        with torch.autocast("cuda", torch.bfloat16 if card.capability >= 80 else torch.float16):
+            hidden_TE = decoder(
+                x_TE, [x.to("cuda") for x in rotation], FlexPackedAttention(move_to_gpu(batch))
+            )
         hidden_TE.sum().backward()
     return [
         {

@@ -3,8 +3,12 @@
 from __future__ import annotations
 
 import json
+import re
+import subprocess
+from pathlib import Path
 
 import pytest
+import torch
 
 SHARED_KIB = {70: 96, 75: 64, 80: 163, 86: 99, 89: 99, 90: 227, 100: 227, 120: 99}
 """The most shared memory of a block, by compute capability."""
@@ -45,10 +49,26 @@ def test_the_kernels_of_photos_are_built_for_the_card_and_fit_its_shared_memory(
 
 
 @pytest.mark.parametrize(("capability", "expected"), [(86, True), (90, True), (75, False)])
-def test_the_attention_of_photos_uses_tensor_cores_in_bf16_only(photos, capability, expected):
-    """The T4 is the negative control: it has tensor cores, but computes in fp32."""
+def test_flex_attention_uses_tensor_cores_from_ampere_on(photos, capability, expected):
+    """A T4 has tensor cores for fp16, but Triton does not use them. It therefore trains with buckets."""
     attention = [kernel for kernel in photos[capability] if "_tem_" in kernel["name"]]
     assert [kernel["uses_tensor_cores"] for kernel in attention] == [expected] * 2  # forward and backward
+
+
+@pytest.mark.chaos
+def test_the_memory_efficient_attention_of_a_t4_uses_tensor_cores_in_fp16_only():
+    """Disassemble the kernels in torch's library. `HMMA` is the tensor cores' instruction."""
+    triton, library = pytest.importorskip("triton"), Path(torch.__file__).parent / "lib/libtorch_cuda.so"
+    if not library.exists():
+        pytest.skip("needs torch for CUDA")
+    tools = Path(triton.__file__).parent / "backends/nvidia/bin"
+    pattern = rb"_Z\d+fmha_cutlass(?:F_f\d\d_aligned_64x64_rf|B_f\d\d_aligned_64x64_k64)_sm75\w+?ParamsE"
+    names = {name.decode() for name in re.findall(pattern, library.read_bytes())}
+    command = [tools / "cuobjdump", "-sass", "-arch", "sm_75", "-fun", ",".join(names), library]
+    code = subprocess.run(command, env={"PATH": str(tools)}, capture_output=True, text=True).stdout
+    kernels = re.findall(r"Function : _Z\d+fmha_cutlass([FB]_f\d\d)(.*?)(?=Function :|\Z)", code, re.DOTALL)
+    expected = {"F_f16": True, "B_f16": True, "F_f32": False, "B_f32": False}  # forward and backward
+    assert {name: "HMMA" in body for name, body in kernels} == expected
 
 
 @pytest.mark.chaos
