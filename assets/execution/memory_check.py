@@ -4,12 +4,16 @@ from __future__ import annotations
 
 import shutil
 from collections.abc import Sequence
+from contextlib import suppress
+from dataclasses import replace
+from functools import partial
 from typing import Any
 
 from nextscale.assets.execution.cpu_fallback import has_fallen_back
 from nextscale.assets.execution.model_check import settings_of
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
+from nextscale.infra.errors import UserError
 from nextscale.infra.hardware.gpu_checks import describe_missing_bf16, describe_mixed_gpus, transport_report
 from nextscale.infra.hardware.gpu_presence import may_have_gpu
 from nextscale.infra.hardware.machines import Machine, read_memory_gib
@@ -17,6 +21,7 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.fingerprints.pins import apply_pins
 from nextscale.jobs.plan.preflight.memory import check_main_memory, check_memory, fit_job, hardware_of
+from nextscale.jobs.train.so_far import may_resume_without_fp16
 
 
 def check_gpus_of(project: Project, assets: Sequence[JobAsset], but: JobAsset | None = None) -> list[str]:
@@ -74,7 +79,12 @@ def fit_spec_to_gpus(project: Project, asset: JobAsset, spec: JobSpec[Any], repo
     hardware = hardware_of(project.recipe, machines_of(project), project.recipe.runs_on_cluster)
     if hardware is None:
         return spec
-    settings, lines, _ = fit_job(apply_pins(project.home, project.recipe), asset.key, spec.settings, hardware)
+    fit = partial(fit_job, apply_pins(project.home, project.recipe), asset.key, spec.settings)
+    settings, lines, _ = fit(hardware)
+    if hardware.card.precision == "float16" and may_resume_without_fp16(spec.output):
+        # Settings that fit fp32 also fit fp16. If there are none, the other run was not trained on this card.
+        with suppress(UserError):
+            settings, lines, _ = fit(replace(hardware, allows_fp16=False))
     for line in lines:
         report.log(line)
     return spec.model_copy(update={"settings": settings})

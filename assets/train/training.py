@@ -81,7 +81,7 @@ def assets(recipe: Recipe, stage: str) -> list[JobAsset]:
                 *list_language_checks(recipe),
             ),
             thresholds={"stage": HOW_IT_RUNS | IN_PACKS, "needed": True},
-            at_launch=("stage", HOW_IT_RUNS - {"cpu_precision"}),
+            at_launch=("stage", HOW_IT_RUNS - {"cpu_precision", "gpu_precision"}),
             resources=Resources(gpus=GPUS[recipe.device]),
             version="3",
         )

@@ -28,7 +28,8 @@ from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.generate.model import Model
 from nextscale.jobs.tokenize.extract.codes import AS_IT_IS, PictureEncoder
 from nextscale.jobs.tokenize.extract.prepare import Picture
-from nextscale.jobs.train.run import how_to_compute
+from nextscale.jobs.train.loss_scale import INITIAL_SCALE
+from nextscale.jobs.train.precision import how_to_compute
 from nextscale.model.scales import ScaleSchedule, square
 from nextscale.model.tokenizer import Correction, ImageTokenizer
 from nextscale.model.transformer.layout import ImagePart, Part, TextPart, pack
@@ -153,7 +154,7 @@ def _decoding(device: str, dtype: torch.dtype) -> Tensor:
 def _gradients(device: str, dtype: torch.dtype) -> Tensor:
     """Run one forward and backward pass, and return the gradients of the transformer's layers as one vector.
 
-    On a GPU, a padded pack goes through compiled, checkpointed layers and FlexAttention, as in real training.
+    On a GPU, a padded pack goes through compiled, checkpointed layers and its attention, as in real training.
     """
     (_, schedule, codes_BN), model = generate_examples(), _model(device, dtype)
     transformer = model.transformer.train().requires_grad_()
@@ -166,9 +167,10 @@ def _gradients(device: str, dtype: torch.dtype) -> Tensor:
     report = transformer(
         pack(documents, transformer.config, how_to_compute(torch.device(device))[1]).to(device)
     )
-    (report.loss_sum / report.weight_sum).backward()
+    scale = INITIAL_SCALE if dtype == torch.float16 else 1
+    (report.loss_sum / report.weight_sum * scale).backward()
     gradients = (weight.grad for weight in transformer.model.layers.parameters())
-    return torch.cat([one.flatten() for one in gradients if one is not None])
+    return torch.cat([one.flatten() for one in gradients if one is not None]).float() / scale
 
 
 @torch.no_grad()
@@ -202,8 +204,10 @@ CHECKS = {
     "embedding": Check(_embedding, cosine, {"float32": 0.9999, "bfloat16": 0.99}),
     "extraction": Check(_extraction, same_pixels, {"float32": 0.98, "bfloat16": 0.97}),
     "decoding": Check(_decoding, same_pixels, {"float32": 0.999, "bfloat16": 0.99}),
-    "gradients": Check(_gradients, closeness, {"float32": 0.99, "bfloat16": 0.85}),
-    "GRPO's probabilities": Check(_probabilities, closeness, {"float32": 0.99, "bfloat16": 0.9}),
+    "gradients": Check(_gradients, closeness, {"float32": 0.99, "bfloat16": 0.85, "float16": 0.95}),
+    "GRPO's probabilities": Check(
+        _probabilities, closeness, {"float32": 0.99, "bfloat16": 0.9, "float16": 0.95}
+    ),
     # The next checks skip bf16, where one different code at a coarse scale gives another, equally good image.
     "generation": Check(_generation, same_pixels, {"float32": 0.95}),
     "editing": Check(_editing, same_pixels, {"float32": 0.95}),

@@ -27,7 +27,7 @@ from nextscale.jobs.tokenize.extract.prepare import Picture
 from nextscale.jobs.tokenize.extract.settings import Views
 from nextscale.jobs.tokenize.extract.views import canvas
 from nextscale.jobs.train.engine import start_engine
-from nextscale.jobs.train.run import PADDED_TO
+from nextscale.jobs.train.precision import PADDED_TO
 from nextscale.jobs.train.world import World
 from nextscale.model.scales import square
 from nextscale.model.tokenizer import Correction, ImageTokenizer
@@ -149,7 +149,7 @@ def _predict_in_passes(device: str, dtype: torch.dtype) -> Tensor:
 def _train_with_muon(device: str, dtype: torch.dtype) -> Tensor:
     """Train with Muon as `photos` does, and return the change of the layers' and the passes' weights.
 
-    On a GPU, the layers are compiled, and FlexAttention applies the mask of the passes.
+    On a GPU, the layers are compiled, and its attention applies the mask of the passes.
 
     Raises:
         AssertionError: the model did not multiply in `dtype`, or its weights did not stay in fp32.
@@ -180,11 +180,15 @@ def _train_with_muon(device: str, dtype: torch.dtype) -> Tensor:
 
 
 CHECKS = {
-    "autoencoder": Check(_reconstruct_images, closeness, {"float32": 0.99, "bfloat16": 0.9}),
-    "latents in other batches": Check(_find_equal_latents, same, {"float32": 1, "bfloat16": 1}),
+    "autoencoder": Check(_reconstruct_images, closeness, {"float32": 0.99, "bfloat16": 0.9, "float16": 0.95}),
+    "latents in other batches": Check(_find_equal_latents, same, {"float32": 1, "bfloat16": 1, "float16": 1}),
     "views": Check(_extract_views, cosine, {"float32": 0.9, "bfloat16": 0.9}),
-    "Muon with passes": Check(_train_with_muon, closeness, {"float32": 0.95, "bfloat16": 0.8}),
-    "probabilities of passes": Check(_predict_in_passes, closeness, {"float32": 0.99, "bfloat16": 0.9}),
+    "Muon with passes": Check(
+        _train_with_muon, closeness, {"float32": 0.95, "bfloat16": 0.8, "float16": 0.8}
+    ),
+    "probabilities of passes": Check(
+        _predict_in_passes, closeness, {"float32": 0.99, "bfloat16": 0.9, "float16": 0.95}
+    ),
     # One different code changes the rest of its image, so one of the four images may differ.
     "generation in passes": Check(_generate_in_passes, same, {"float32": 0.75}),
 }

@@ -73,7 +73,7 @@ def _worker(rank: int, device: str, folder: str) -> None:
     wanted = float(torch.nn.utils.get_total_norm([p.grad for p in plain.parameters() if p.grad is not None]))
     world, own, checks = World(rank, WORKERS, place, print), batches[rank::WORKERS], {}
     # The dry run on a CPU takes the path of a GPU with bf16.
-    dtype = world.agree_on_dtype(compute_dtype(place)) if on_gpu else torch.bfloat16
+    dtype = world.agree_on_dtype(compute_dtype(place, allow_fp16=True)) if on_gpu else torch.bfloat16
     for stage in (1, 2, 3):
         with original_linear():
             engine = start_engine(copy.deepcopy(model), world, stage, 0, len(own), dtype)

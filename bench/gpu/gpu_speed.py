@@ -43,6 +43,7 @@ from nextscale.model.meta_init import allocate, init_on_meta
 from nextscale.model.scales import nearest, square, table14
 from nextscale.model.text import load_text_tokenizer
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
+from nextscale.model.transformer.attention import has_flex_attention
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.cost import document_flops
 from nextscale.model.transformer.layout import pack
@@ -59,11 +60,12 @@ def training(device: str) -> dict[str, Any]:
     Each step has two packs, and uses gradient checkpointing.
     """
     work = train_step.GPU if device == "cuda" else train_step.CPU
-    dtype = compute_dtype(torch.device(device))
+    dtype = compute_dtype(torch.device(device), allow_fp16=True)
+    bucketed = device == "cuda" and not has_flex_attention(torch.cuda.get_device_capability())
 
     def planned(config: TransformerConfig) -> float:
         return TransformerTraining(
-            Learner(config), work.length, checkpointing=True, batches=2, dtype=dtype
+            Learner(config), work.length, checkpointing=True, batches=2, dtype=dtype, bucketed=bucketed
         ).peak
 
     config, place = _largest(device, planned), torch.device("cuda:0" if device == "cuda" else device)
@@ -88,7 +90,8 @@ def training(device: str) -> dict[str, Any]:
     tflops = 3 * sum(document_flops(one, config) for documents in packs for one in documents) / seconds / 1e12
     most = weakest_card(local_gpus()).peak_tflops if device == "cuda" else None
     return {
-        "passed": all(0 < norm < float("inf") for norm in norms),
+        # In fp16, the first steps may overflow while the loss scale falls.
+        "passed": all(0 < norm < float("inf") for norm in (norms[-1:] if engine.loss_scale else norms)),
         "model": {"hidden": config.hidden, "layers": config.layers, "positions": work.length},
         "tokens_per_second": round(sum(batch.spans[-1][1] for batch in batches) / seconds),
         "tflops": {"measured": round(tflops, 3), "plan": ASSUMED_TFLOPS},
@@ -103,7 +106,7 @@ def generation(device: str) -> dict[str, Any]:
 
     On a GPU, the image is 1024x1024.
     """
-    on_gpu, dtype = device == "cuda", compute_dtype(torch.device(device))
+    on_gpu, dtype = device == "cuda", compute_dtype(torch.device(device), allow_fp16=True)
     schedules = table14(18) if on_gpu else (square((1, 2, 4), 16),)
     schedule, sizes = (
         nearest(schedules, 1, 1),
@@ -111,8 +114,9 @@ def generation(device: str) -> dict[str, Any]:
     )
 
     def planned(config: TransformerConfig) -> float:
-        codes = generation_bytes(config, schedule, rows=2, dtype=dtype) + dtype.itemsize * weights(sizes)
-        decoding = tokenizer_inference_bytes("decode", sizes, schedule, 1) * dtype.itemsize / 4
+        size = tokenizer_dtype(dtype).itemsize
+        codes = generation_bytes(config, schedule, rows=2, dtype=dtype) + size * weights(sizes)
+        decoding = tokenizer_inference_bytes("decode", sizes, schedule, 1) * size / 4
         return dtype.itemsize * count_transformer_parameters(Learner(config)).whole + max(codes, decoding)
 
     with torch.device(device):

@@ -15,9 +15,11 @@ def describe_missing_bf16(machines: Sequence[Machine]) -> str | None:
     old = [gpu for gpu in gpus if choose_precision(gpu.capability) == "float32"]
     if not old:
         return None
-    others = ", and so do all GPUs that train the transformer with it" if len(old) < len(gpus) else ""
+    others = ", and so do all GPUs that train with it" if len(old) < len(gpus) else ""
+    precision = choose_precision(min(gpu.capability for gpu in old), allow_fp16=True)
     return (
-        f"the {old[0].name} has no bfloat16, so it trains in float32{others}. That takes more time and memory"
+        f"the {old[0].name} has no bfloat16, so it trains the transformer in {precision}{others}. Tokenizers "
+        "and diffusion decoders train in float32, which takes more time and memory"
     )
 
 

@@ -540,13 +540,14 @@ def original_linear() -> Iterator[None]:
         functional.linear = linear
 
 
-def _compute_norm(gradients: Sequence[Tensor]) -> Tensor:
+def _compute_norm(gradients: list[Tensor]) -> Tensor:
     """Return the fp64 norm of all gradients together, on their device."""
     if gradients[0].is_cuda:  # A GPU adds squares in a tree, which is exact enough, and needs few launches.
-        return torch.linalg.vector_norm(torch.stack(torch._foreach_norm(gradients)), dtype=torch.float64)
-    # A CPU's sum of this many squares is too inexact in fp32, so only the norms of single rows use fp32.
-    rows = [torch.linalg.vector_norm(gradient, dim=-1).flatten() for gradient in gradients]
-    return torch.linalg.vector_norm(torch.cat(rows), dtype=torch.float64)
+        norms = torch.stack(torch._foreach_norm(gradients))
+    else:  # A CPU's sum of this many squares is too inexact in fp32, so only single rows use fp32.
+        norms = torch.cat([torch.linalg.vector_norm(gradient, dim=-1).flatten() for gradient in gradients])
+    norm: Tensor = torch.linalg.vector_norm(norms, dtype=torch.float64)
+    return norm
 
 
 def _list_scale_state(engine: Engine) -> list[tuple[str, Tensor]]:

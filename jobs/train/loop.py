@@ -26,9 +26,9 @@ from nextscale.infra.outputs.manifest import digest, input_hashes
 from nextscale.jobs.train.allocator import keep_freed_memory
 from nextscale.jobs.train.ceiling import LossCeiling
 from nextscale.jobs.train.checkpoints import Checkpoints
-from nextscale.jobs.train.loss_scale import OVERFLOW_METRIC, SCALE_METRIC, describe_overflows
+from nextscale.jobs.train.loss_scale import describe_overflows
 from nextscale.jobs.train.publish import Row, loss_names, to_table
-from nextscale.jobs.train.so_far import name_of
+from nextscale.jobs.train.so_far import OVERFLOW_METRIC, SCALE_METRIC, name_of
 from nextscale.jobs.train.tensor_shards import NamedTensor
 from nextscale.jobs.train.world import Ending, PastMetrics, Pause, SharedError, World
 
@@ -195,10 +195,10 @@ def train_to_end(
                 most_norm = largest_norm(own)
                 rows.append(_mark_if_skipped(world, trainer.step(step, data, most_norm), most_norm))
                 own += _drop_overflows(rows[-1:])
-                if error := _find_overflow_error(rows, steps, resumed_steps, precision_key) or (
+                if failure := _find_overflow_error(rows, steps, resumed_steps, precision_key) or (
                     _find_divergence_error(trainer, step, own, len(own) + steps - len(rows), ceiling)
                 ):
-                    return error
+                    return failure
                 seconds = time.monotonic() - start
                 live = {"data_wait": waited / seconds} | trainer.speed(rows[-1], seconds)
                 if world.device.type == "cuda":

@@ -14,6 +14,7 @@ import torch
 from torch import Tensor
 
 from nextscale.jobs.train.publish import Row
+from nextscale.jobs.train.so_far import OVERFLOW_METRIC, SCALE_METRIC
 
 INITIAL_SCALE = 2.0**12
 """The first loss scale. With the usual 2 ** 16, a short training would lose its first steps to overflows."""
@@ -29,9 +30,6 @@ MAX_FORWARD_OVERFLOWS = 3
 
 SCALE_STATE = "loss_scale/state"
 """The name of a checkpoint's `LossScale`. Only a training in fp16 stores it."""
-
-SCALE_METRIC, OVERFLOW_METRIC = "gradient_scale", "overflow"
-"""The names of a step's metrics for the loss scale that it used, and for whether it overflowed."""
 
 
 class LossScale(NamedTuple):

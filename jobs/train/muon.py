@@ -10,10 +10,12 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, cast
+from typing import Any, TypeVar, cast
 
 import torch
 from torch import Tensor
+
+T = TypeVar("T", bound=Tensor)
 
 _COEFFICIENTS = (3.4445, -4.7750, 2.0315)
 _ITERATIONS = 5
@@ -59,9 +61,9 @@ class Muon(torch.optim.Muon):
         return torch._foreach_lerp(gradients, means, momentum)
 
 
-def group_by_shape(matrices: Sequence[Tensor], stacked: bool) -> Iterator[list[Tensor]]:
+def group_by_shape(matrices: Sequence[T], stacked: bool) -> Iterator[list[T]]:
     """Yield the matrices in lists of one shape that fit into a stack, or one by one unless `stacked`."""
-    shapes: defaultdict[torch.Size, list[Tensor]] = defaultdict(list)
+    shapes: defaultdict[torch.Size, list[T]] = defaultdict(list)
     for matrix_OI in matrices:
         shapes[matrix_OI.shape].append(matrix_OI)
     for shape, equal in shapes.items():

@@ -54,7 +54,6 @@ from nextscale.jobs.train.loop import (
     sharing_task,
     train_to_end,
 )
-from nextscale.jobs.train.loss_scale import SCALE_METRIC
 from nextscale.jobs.train.merged_lora import FACTORS
 from nextscale.jobs.train.modality_losses import by_modality
 from nextscale.jobs.train.optimizer_settings import OPTIMIZERS
@@ -85,7 +84,7 @@ from nextscale.jobs.train.settings import (
     Stage,
     TrainSettings,
 )
-from nextscale.jobs.train.so_far import measurements, name_of, training_of
+from nextscale.jobs.train.so_far import SCALE_METRIC, measurements, name_of, training_of
 from nextscale.jobs.train.start import first_checkpoint, start_model
 from nextscale.jobs.train.step_losses import average_losses, list_document_losses
 from nextscale.jobs.train.tensor_shards import NamedTensor

@@ -44,7 +44,7 @@ def update_shard(
     shard_S.mul_(1 - group["lr"] * group["weight_decay"])
     # A matrix without a mapping lies entirely in the shards of other processes.
     own = [matrix_OI for matrix_OI in group[MATRICES] if matrix_OI._hp_mapping is not None]
-    matrices: list[Any]
+
     for matrices in group_by_shape(own, stacked=shard_S.is_cuda):
         directions, fragments, ranges = [], [], []
         for matrix_OI in matrices:

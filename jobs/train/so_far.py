@@ -17,10 +17,13 @@ import pyarrow.parquet as pq
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.manifest import read_table
-from nextscale.jobs.train.checkpoint_files import files_by_step, folder_of, is_finished
+from nextscale.jobs.train.checkpoint_files import files_by_step, find_files, folder_of, is_finished
 
 METRICS = "data/metrics.parquet"
 """The path, within a finished training's output, of the table with the metrics of each step."""
+
+SCALE_METRIC, OVERFLOW_METRIC = "gradient_scale", "overflow"
+"""The names of an fp16 step's metrics for the loss scale that it used, and for whether it overflowed."""
 
 _SAMPLES = "samples"
 _PROMPTS = re.compile(r".*/step-([0-9]{8})/prompts\.json")
@@ -45,6 +48,16 @@ def measurements(run: str, columns: Sequence[str] | None = None) -> pa.Table | N
             if "metrics.parquet" in names and is_finished(run, step, names):
                 return _read_matching_columns(storage.join(folder_of(run, step), "metrics.parquet"), columns)
     return None
+
+
+def may_resume_without_fp16(run: str) -> bool:
+    """Return whether a training could resume from a checkpoint that was not trained in fp16.
+
+    The checkpoint may belong to another run of the same stage, such as a shorter one.
+    """
+    runs = {other for other, _ in find_files(run.rstrip("/").rpartition("/")[0])}
+    tables = (measurements(other, ["step", SCALE_METRIC]) for other in runs)
+    return any(table and table[-1:].to_pylist()[0].get(SCALE_METRIC) is None for table in tables)
 
 
 def _read_matching_columns(uri: str, patterns: Sequence[str] | None) -> pa.Table:

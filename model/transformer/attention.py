@@ -45,8 +45,13 @@ def pack_attention(batch: PackedBatch) -> Attend:
     """Return the fastest attention function for a pack on its device. Padding positions get zeros."""
     if not batch.document_T.is_cuda:
         return PackedAttention(batch)
-    is_before_ampere = torch.cuda.get_device_capability(batch.document_T.device) < (8, 0)
-    return BucketedAttention(batch) if is_before_ampere else FlexPackedAttention(batch)
+    capability = torch.cuda.get_device_capability(batch.document_T.device)
+    return FlexPackedAttention(batch) if has_flex_attention(capability) else BucketedAttention(batch)
+
+
+def has_flex_attention(capability: tuple[int, int]) -> bool:
+    """Return whether a GPU trains with FlexAttention, whose kernels use tensor cores from Ampere on."""
+    return capability >= (8, 0)
 
 
 class PackedAttention:

@@ -19,9 +19,9 @@ P supervised positions, X those that predict text, C those that predict codes.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from functools import cached_property, lru_cache
+from functools import cached_property, lru_cache, partial
 from itertools import pairwise
 from typing import Any, NamedTuple
 
@@ -107,9 +107,14 @@ class ImageGroup:
 
     def to(self, device: torch.device | str) -> ImageGroup:
         """Return a copy of the group with its tensors on another device."""
-        source = self.source and (self.source[0], copy_to_device(self.source[1], device))
-        inputs_IN, places_IM = copy_to_device(self.inputs_IN, device), copy_to_device(self.places_IM, device)
-        return replace(self, inputs_IN=inputs_IN, places_IM=places_IM, source=source)
+        return self.map_tensors(partial(copy_to_device, device=device))
+
+    def map_tensors(self, change: Callable[[Tensor], Tensor]) -> ImageGroup:
+        """Return a copy of the group in which `change` has been applied to each tensor."""
+        source = self.source and (self.source[0], change(self.source[1]))
+        return replace(
+            self, inputs_IN=change(self.inputs_IN), places_IM=change(self.places_IM), source=source
+        )
 
 
 class SupervisedPositions(NamedTuple):
@@ -153,16 +158,19 @@ class PackedBatch:
 
     def to(self, device: torch.device | str) -> PackedBatch:
         """Return a copy of the batch with its tensors on another device. The CPU does not wait for a GPU."""
-        tensors: dict[str, Any] = {
-            k: copy_to_device(v, device) for k, v in vars(self).items() if isinstance(v, Tensor)
-        }
-        moved = replace(self, images=tuple(g.to(device) for g in self.images), **tensors)
-        if moved.targets_T.is_cuda:
-            # Fill the copy's cache from here, because `nonzero` on a GPU makes the CPU wait for its result.
-            vars(moved)["supervised"] = SupervisedPositions(
-                *(copy_to_device(one, device) for one in self.supervised)
-            )
-        return moved
+        # `nonzero` on a GPU would make the CPU wait for its result, so the supervised positions are copied.
+        return self._map_tensors(partial(copy_to_device, device=device), torch.device(device).type == "cuda")
+
+    def pin_memory(self) -> PackedBatch:
+        """Return a copy of the batch in pinned memory, which a GPU can read while the CPU goes on."""
+        return self._map_tensors(lambda tensor: tensor.pin_memory(), with_supervised=True)
+
+    def _map_tensors(self, change: Callable[[Tensor], Tensor], with_supervised: bool) -> PackedBatch:
+        tensors: dict[str, Any] = {k: change(v) for k, v in vars(self).items() if isinstance(v, Tensor)}
+        changed = replace(self, images=tuple(group.map_tensors(change) for group in self.images), **tensors)
+        if with_supervised:
+            vars(changed)["supervised"] = SupervisedPositions(*map(change, self.supervised))
+        return changed
 
 
 def allowed(document_T: Tensor, step_T: Tensor) -> Tensor:

@@ -105,7 +105,8 @@ def _gpus() -> Iterator[Finding]:
         yield Finding("cuda", False, False, problem.what, problem.fix)
     else:
         cards = "; ".join(
-            f"{gpu.name}, {gpu.gib * 1024:.0f} MiB, trains in {choose_precision(gpu.capability)}"
+            f"{gpu.name}, {gpu.gib * 1024:.0f} MiB, "
+            f"trains in {choose_precision(gpu.capability, allow_fp16=True)}"
             for gpu in gpus
         )
         yield _check(

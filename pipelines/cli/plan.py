@@ -156,9 +156,11 @@ def plan(
         cpus, gpus = _resolve_cluster_size(works, cpus, gpus, least_gpus=int(named is not None))
         if gpus and any(work.step.gpus != 0 for work in works):
             memory, works = plan_memory(planned, works, hardware_for(planned, named, gpus))
-        speed = tflops or assume_tflops(memory.hardware.card if memory else None)
+        planned_card = memory.hardware.card if memory else None
+        speed = tflops or assume_tflops(planned_card)
+        without_fp16 = planned_card.speed_without_fp16 if planned_card else 1.0
         cluster = fill_in_cluster(
-            Cluster(cpus, gpus, speed, cpu_price, gpu_price),
+            Cluster(cpus, gpus, speed, cpu_price, gpu_price, speed_without_fp16=without_fp16),
             workspace.home,
             _find_given_runs(runs, context),
             write_speed,

@@ -96,12 +96,15 @@ def describe_this_machine(home: str) -> Cluster:
     import torch
 
     from nextscale.infra.hardware.machines import count_cores, find_local_gpu_problems, local_gpus
-    from nextscale.jobs.plan.estimate.gpu_cards import weakest_card
+    from nextscale.jobs.plan.estimate.gpu_cards import H100, weakest_card
     from nextscale.jobs.plan.estimate.hours import Cluster, assume_tflops
 
     gpus = local_gpus() if torch.cuda.device_count() and not find_local_gpu_problems() else []
-    tflops = assume_tflops(weakest_card(gpus) if gpus else None)
-    return fill_in_cluster(Cluster(count_cores(), len(gpus), tflops), home)
+    card = weakest_card(gpus) if gpus else H100
+    cluster = Cluster(
+        count_cores(), len(gpus), assume_tflops(card), speed_without_fp16=card.speed_without_fp16
+    )
+    return fill_in_cluster(cluster, home)
 
 
 def fill_in_cluster(

@@ -11,7 +11,6 @@ from collections.abc import Callable, Generator, Iterable
 from typing import Any, TypeVar
 
 import torch
-from torch import Tensor
 from torch.utils.data import DataLoader, Dataset
 
 from nextscale.infra.errors import UserError
@@ -100,9 +99,15 @@ class _PickledResult:
         return pickle.loads(self._data)
 
     def pin_memory(self) -> Any:
-        """Unpickle the result, and pin it if it is a tensor. With a GPU, torch calls this in a thread."""
-        result = self.open()
-        return result.pin_memory() if isinstance(result, Tensor) else result
+        """Unpickle the result, and pin its tensors. With a GPU, torch calls this in a thread."""
+        return _pin(self.open())
+
+
+def _pin(result: Any) -> Any:
+    """Pin a tensor, an object that has a method `pin_memory`, or each item of a list or a plain tuple."""
+    if type(result) in (list, tuple):
+        return type(result)(map(_pin, result))
+    return result.pin_memory() if hasattr(result, "pin_memory") else result
 
 
 def _end_with_parent(_worker: int) -> None:

@@ -14,6 +14,7 @@ import warnings
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 from functools import cache
+from itertools import pairwise
 from typing import Literal
 
 import torch
@@ -28,6 +29,7 @@ from nextscale.model.tokenizer.gradient_checkpointing import checkpoint_blocks
 from nextscale.model.tokenizer.losses import DiscriminatorLoss, PatchDiscriminator, semantic_loss
 from nextscale.model.tokenizer.vision import build_vision_tower
 from nextscale.model.transformer.attention import dot_product_attention
+from nextscale.model.transformer.bucketed_attention import BucketedAttention
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.layout import TextPart, pack
 from nextscale.model.transformer.model import NextScaleTransformer
@@ -36,6 +38,8 @@ from nextscale.model.transformer.session import Session
 PROMPT_TOKENS = 256
 """The assumed length of the text prompt for a generated image, in tokens."""
 
+_DOCUMENT_POSITIONS = 2048
+"""The assumed length of a pack's documents, which determines the size of `BucketedAttention`'s masks."""
 _SCORING_COPIES = 8
 """The number of fp32 copies of a batch's logits that GRPO holds between its loss and its backward pass."""
 _IMAGES, _CELLS = 8, 64
@@ -79,16 +83,20 @@ def transformer_step(
     compiled: bool,
     scored: int = 0,
     autocast: bool = False,
+    bucketed: bool = False,
 ) -> int:
     """Return the peak activation bytes of the transformer's forward and backward pass on one pack.
 
     If `scored` is not 0, GRPO's loss is measured instead, which keeps the logits of that many positions.
     `dtype` is that of the weights. With `autocast`, the result includes the bf16 copies of the weights.
+    With `bucketed`, attention is `BucketedAttention`, as on GPUs before Ampere.
     """
     model, config = learner.build(2, dtype), learner.config
     model.model.set_checkpointing(checkpointing)
-    model.model.register_forward_pre_hook(lambda _, inputs: (*inputs[:2], _attend, *inputs[3:]))
     batch = pack([[TextPart([0] * (positions - 1))]], config, positions).to("meta")
+    spans = tuple(pairwise([*range(0, positions - 1, _DOCUMENT_POSITIONS), positions - 1]))
+    attend = BucketedAttention(replace(batch, spans=spans)) if bucketed else _attend
+    model.model.register_forward_pre_hook(lambda _, inputs: (*inputs[:2], attend, *inputs[3:]))
     # Meta tensors have no autocast, so hooks cast the output of the norms as the norms do on a GPU.
     for module in model.modules():
         if autocast and isinstance(module, nn.RMSNorm):

@@ -10,6 +10,8 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.hardware.machines import Gpu
 from nextscale.infra.hardware.precision import Capability, Precision, choose_precision
 
+_T4_FP16_TFLOPS, _T4_FP32_TFLOPS = 65, 8.1
+
 
 @dataclass(frozen=True)
 class Card:
@@ -25,8 +27,13 @@ class Card:
 
     @property
     def precision(self) -> Precision:
-        """The precision that the card computes in."""
-        return choose_precision(self.capability)
+        """The precision in which the card trains and runs the transformer."""
+        return choose_precision(self.capability, allow_fp16=True)
+
+    @property
+    def speed_without_fp16(self) -> float:
+        """The fraction of the peak speed that is left for a network that must not compute in fp16."""
+        return _T4_FP32_TFLOPS / _T4_FP16_TFLOPS if self.precision == "float16" else 1.0
 
     def __str__(self) -> str:
         return f"{self.name} ({self.gib:.1f} GiB)"
@@ -34,7 +41,7 @@ class Card:
 
 H100 = Card("H100", 79.1, 989, (9, 0))
 """The GPU that is assumed if the actual model is unknown."""
-T4 = Card("T4", 14.6, 8.1, (7, 5))
+T4 = Card("T4", 14.6, _T4_FP16_TFLOPS, (7, 5))
 """The GPU whose speed is assumed for an unknown model without bfloat16."""
 
 CARDS = (
@@ -71,6 +78,8 @@ class Hardware:
     """The main memory of a GPU host in GiB, or None if it is unknown."""
     is_assumed: bool = False
     """Whether the GPU model is only an assumption, because it was neither detected nor named."""
+    allows_fp16: bool = True
+    """Whether the transformer computes in fp16 on a card without bf16. A resumed training may not."""
 
 
 def parse_card(name: str, where: str) -> Card:
@@ -102,7 +111,7 @@ def _peak_tflops(gpu: Gpu) -> float | None:
     for card in CARDS:
         if card.name.removeprefix("RTX-").partition("-")[0] in words:
             return card.peak_tflops
-    return T4.peak_tflops if choose_precision(gpu.capability) == T4.precision else None
+    return T4.peak_tflops if choose_precision(gpu.capability) != "bfloat16" else None
 
 
 def _normalise_name(name: str) -> str:

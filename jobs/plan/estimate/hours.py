@@ -52,6 +52,8 @@ class Cluster:
     """The size from which drops are filtered in parallel. Smaller drops are filtered one after another."""
     has_measured_gpus: bool = True
     """Whether the plan is for this machine's GPU model, to which the home's measured GPU times apply."""
+    speed_without_fp16: float = 1.0
+    """The fraction of `tflops` that is left for networks that must not compute in fp16, as in `Card`."""
 
 
 @dataclass(frozen=True)
@@ -170,7 +172,8 @@ def _count_seconds(work: Work, cluster: Cluster, rates: Rates, on_gpu: bool) -> 
         return _Seconds(core, min(core, serial), gpu, 0 if is_local else answering, MEASURED)
     if on_gpu:
         speed = cluster.tflops * 1e12 * (1 if step.job == "train.run" else OTHER_NETWORKS)
-        gpu = sum(times * one.flops for times, one in work.passes) / speed
+        fractions = {True: 1.0, False: cluster.speed_without_fp16}
+        gpu = sum(times * one.flops / fractions[one.allows_fp16] for times, one in work.passes) / speed
     else:
         core += sum(times * one.core_seconds for times, one in work.passes if times)
         release_freed_memory()  # The networks were built to be timed.

@@ -11,6 +11,7 @@ import torch
 from pydantic import BaseModel
 
 from nextscale.infra.config.section import Section
+from nextscale.infra.hardware.precision import choose_precision
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.plan.estimate.gpu_cards import Hardware
 from nextscale.jobs.plan.estimate.network_sizes import shapes_of, tokenizer_shapes
@@ -82,14 +83,18 @@ class Setup:
 
     @property
     def dtype(self) -> torch.dtype:
-        """The dtype that the GPUs compute in. Generation also keeps its weights in this dtype."""
-        dtype: torch.dtype = getattr(torch, self.hardware.card.precision)
+        """The dtype that the transformer computes in. Generation also keeps its weights in this dtype."""
+        return self.choose_dtype(self.hardware.allows_fp16)
+
+    def choose_dtype(self, allow_fp16: bool) -> torch.dtype:
+        """Return the dtype in which the GPUs run a network, given whether the network is safe in fp16."""
+        dtype: torch.dtype = getattr(torch, choose_precision(self.hardware.card.capability, allow_fp16))
         return dtype
 
     @property
     def autocast(self) -> bool:
-        """Whether networks with fp32 weights run under autocast."""
-        return self.dtype != torch.float32
+        """Whether networks with fp32 weights run under autocast, if they must not compute in fp16."""
+        return self.choose_dtype(allow_fp16=False) != torch.float32
 
     @cached_property
     def transformer(self) -> TransformerConfig:

@@ -72,6 +72,8 @@ class Pass:
     """The runner that prepares a frozen network for timing."""
     copies: int = 1
     """The number of times that the built network occurs in the pass, if it is one of several equal layers."""
+    allows_fp16: bool = False
+    """Whether the network computes in fp16 on a GPU without bf16. Otherwise it computes in fp32 there."""
 
     @cached_property
     def core_seconds(self) -> float:
@@ -120,6 +122,7 @@ def transformer_step(
         3 * copies * document_flops(document, config),
         count_transformer_parameters(Learner(config)).whole,
         build,
+        allows_fp16=True,
     )
 
 
@@ -131,7 +134,8 @@ def transformer_call(config: TransformerConfig) -> Pass:
         model, batch = NextScaleTransformer(config).requires_grad_(False), pack([document], config)
         return model, lambda: model(batch).loss_sum
 
-    return Pass(document_flops(document, config), count_transformer_parameters(Learner(config)).whole, build)
+    weights = count_transformer_parameters(Learner(config)).whole
+    return Pass(document_flops(document, config), weights, build, allows_fp16=True)
 
 
 @cache

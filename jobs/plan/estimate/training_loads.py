@@ -6,6 +6,7 @@ import math
 from collections.abc import Iterator
 from itertools import product
 
+import torch
 from pydantic import BaseModel
 
 from nextscale.jobs.common.models.resolve import find_export
@@ -30,8 +31,9 @@ from nextscale.jobs.tokenize.diffusion.settings import DiffusionSettings, Diffus
 from nextscale.jobs.tokenize.semantic.settings import SemanticEncoder, SemanticSettings
 from nextscale.jobs.tokenize.tokenizer.settings import TokenizerSettings, TokenizerShared
 from nextscale.jobs.train.optimizer_settings import OPTIMIZERS
-from nextscale.jobs.train.run import PADDED_TO
+from nextscale.jobs.train.precision import PADDED_TO
 from nextscale.jobs.train.settings import Lora, Stage, TrainSettings
+from nextscale.model.transformer.attention import has_flex_attention
 
 
 def training_loads(setup: Setup, settings: BaseModel) -> Iterator[Load]:
@@ -74,7 +76,8 @@ def _stage_load(setup: Setup, settings: TrainSettings) -> Load:
             optimizer=stage.optimizer,
             workers=workers,
             batches=math.ceil(stage.packs_per_step / workers),
-            dtype=setup.dtype,
+            dtype=torch.float32 if stage.gpu_precision == "fp32" else setup.dtype,
+            bucketed=not has_flex_attention(setup.hardware.card.capability),
         )
         return setup.of_training(training.peak, workers, *training.host)
 
@@ -123,6 +126,7 @@ def _reinforcement_load(setup: Setup, settings: ReinforceSettings) -> Load:
             compiled=False,
             scored=rows * scored,
             dtype=setup.dtype,
+            bucketed=not has_flex_attention(setup.hardware.card.capability),
         )
         weights, peak = (
             count_transformer_parameters(learner),
@@ -206,11 +210,11 @@ def _semantic_load(setup: Setup, settings: SemanticSettings) -> Load:
 def _diffusion_load(setup: Setup, settings: DiffusionSettings) -> Load:
     name, schedule = settings.stage_name, largest_schedule(settings.level)
     workers = setup.workers(settings.stage.workers)
-    share = max(1, settings.stage.batch_size // workers)
+    share, dtype = max(1, settings.stage.batch_size // workers), setup.choose_dtype(allow_fp16=False)
 
     def need(stage: DiffusionStage) -> Need:
         step = activations.diffusion_step(
-            settings.backbone, setup.encoder, schedule, name, True, stage.gradient_checkpointing, setup.dtype
+            settings.backbone, setup.encoder, schedule, name, True, stage.gradient_checkpointing, dtype
         )
         images = min(share, stage.pictures_at_once or share)
         encoding = tokenizer_inference_bytes("encode", setup.encoder, schedule, images)

@@ -74,6 +74,8 @@ class TransformerTraining:
     """The number of positions whose logits GRPO keeps, or 0 for other trainings."""
     dtype: torch.dtype = torch.bfloat16
     """The dtype that the worker computes in."""
+    bucketed: bool = False
+    """Whether attention is `BucketedAttention`, which keeps more tensors than FlexAttention."""
 
     @property
     def peak(self) -> float:
@@ -81,7 +83,14 @@ class TransformerTraining:
         stored = self.dtype if self.zero_stage else torch.float32
         autocast = stored != self.dtype
         step = activations.transformer_step(
-            self.learner, self.positions, self.checkpointing, stored, self.compiled, self.scored, autocast
+            self.learner,
+            self.positions,
+            self.checkpointing,
+            stored,
+            self.compiled,
+            self.scored,
+            autocast,
+            self.bucketed,
         )
         is_reduced = self.zero_stage is not None and not self._needs_no_buckets
         update = (
@@ -123,7 +132,7 @@ class TransformerTraining:
             )
         sharded, bucket = (4 if self.offload else 16) * learning / self.workers, min(learning, MOST_IN_BUCKET)
         size = self.dtype.itemsize
-        if self.workers > 1 and self.dtype == torch.bfloat16:
+        if self.workers > 1 and self.dtype != torch.float32:
             bucket = max(weights.largest, min(learning // 8, bucket))
         if self.zero_stage == 3:
             gathered = min(whole, _MOST_GATHERED + weights.heads)
@@ -136,8 +145,11 @@ class TransformerTraining:
             return (
                 4 * whole + sharded + 4 * bucket + 4 * learning * (self.zero_stage == 1 and self.workers > 1)
             )
-        # Gradient reduction needs two buckets and a flat copy. ZeRO 2 has them in bf16 with one more copy in
-        # fp32, and ZeRO 1 has them all in fp32.
+        if self.dtype == torch.float16 and self.workers == 1:
+            # The same holds for a single worker in fp16, whose bucket is in fp16 under ZeRO 2.
+            return 2 * whole + sharded + (4 if self.zero_stage == 1 else 6) * bucket
+        # Gradient reduction needs two buckets and a flat copy. ZeRO 2 has them in half precision with one
+        # more copy in fp32, and ZeRO 1 has them all in fp32.
         if self.zero_stage == 2:
             return 2 * whole + sharded + 10 * bucket
         return 2 * whole + sharded + 12 * bucket + 4 * learning * (self.batches > 1 and self.workers > 1)

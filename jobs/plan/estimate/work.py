@@ -402,7 +402,10 @@ class _Flow:
             copies = max(1, int(room // length))
             packs = share * (stage.steps * stage.packs_per_step or asked / (copies * length))
             again = 4 / 3 if stage.gradient_checkpointing else 1
-            passes.append((packs * again, self._pack(family, level, copies, stage.cpu_precision == "bf16")))
+            one = self._pack(family, level, copies, stage.cpu_precision == "bf16")
+            passes.append(
+                (packs * again, one if stage.gpu_precision == "auto" else replace(one, allows_fp16=False))
+            )
             documents, tokens = documents + packs * copies, tokens + packs * copies * length
         if step.settings.stage_name in self._recipe.evaluation.stages:
             previews = _PREVIEWS * math.ceil(stage.steps / stage.checkpoint_every)

@@ -28,7 +28,7 @@ def test_the_form_has_the_recipes_values_and_says_what_they_mean(training: JobAs
     schema = form(training, RECIPE)
     assert schema is not None
     fields = schema.config_type.fields
-    assert fields.keys() == HOW_IT_RUNS - {"cpu_precision"}
+    assert fields.keys() == HOW_IT_RUNS - {"cpu_precision", "gpu_precision"}
     stage = RECIPE.stages["pretrain_256"]
     for name, field in fields.items():
         assert field.default_value == getattr(stage, name), name

@@ -32,6 +32,7 @@ from nextscale.jobs.plan.estimate.training_memory import (
 )
 from nextscale.jobs.tokenize.tokenizer.gradient import GradientAccumulator
 from nextscale.jobs.tokenize.tokenizer.settings import Level
+from nextscale.jobs.train.deepspeed_setup import import_deepspeed
 from nextscale.jobs.train.engine import start_engine
 from nextscale.jobs.train.world import ALONE
 from nextscale.model.memory import GIB
@@ -40,6 +41,7 @@ from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.tokenizer.detect_format import convert
 from nextscale.model.tokenizer.gradient_checkpointing import checkpoint_blocks
 from nextscale.model.tokenizer.losses import DiscriminatorLoss, LossWeights, PatchDiscriminator, TokenizerLoss
+from nextscale.model.transformer.bucketed_attention import BucketedAttention
 from nextscale.model.transformer.config import ExtraInput, TransformerConfig
 from nextscale.model.transformer.layout import ImagePart, TextPart, pack
 from nextscale.model.transformer.model import NextScaleTransformer
@@ -130,11 +132,17 @@ def test_the_transformers_training(how):
 
 @pytest.mark.integration
 @pytest.mark.parametrize(("zero_stage", "positions"), [(1, 32), (1, 256), (2, 256)])
-def test_deepspeed_in_fp32_as_on_a_t4(zero_stage, positions):
+@pytest.mark.parametrize("dtype", [torch.float32, torch.float16])
+def test_deepspeed_as_on_a_t4(zero_stage, positions, dtype, monkeypatch):
+    monkeypatch.setattr("nextscale.model.transformer.model.pack_attention", BucketedAttention)
+    monkeypatch.setattr(activations, "_DOCUMENT_POSITIONS", 32)
+    # DeepSpeed refuses fp16 on a CPU that only emulates it.
+    accelerator = type(import_deepspeed(ALONE.device).get_accelerator())
+    monkeypatch.setattr(accelerator, "is_fp16_supported", lambda _: True)
     if not dist.is_initialized():  # DeepSpeed keeps the group for the life of the process.
         dist.init_process_group("gloo", store=dist.HashStore(), rank=0, world_size=1)
     training = TransformerTraining(
-        Learner(TRANSFORMER), positions, zero_stage=zero_stage, compiled=False, dtype=torch.float32
+        Learner(TRANSFORMER), positions, zero_stage=zero_stage, compiled=False, dtype=dtype, bucketed=True
     )
     assert training.peak / real_peak(lambda: train_transformer(training)) == pytest.approx(1, abs=0.1)
 
