@@ -22,10 +22,10 @@ import torch.distributed as dist
 from torch import Tensor
 from torch.utils._python_dispatch import TorchDispatchMode
 
+import nextscale
 from bench.gpu.gpu_agreement import PROMPTS, generate_examples
 from bench.harness import write_result
-from nextscale.jobs.common.models.load import load_text, load_tokenizer, new_transformer
-from nextscale.jobs.common.models.resolve import require_export
+from nextscale.jobs.common.models.load import load_text, new_transformer
 from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.train.deepspeed_setup import import_deepspeed
 from nextscale.jobs.train.engine import start_engine
@@ -53,7 +53,7 @@ class TensorCores(TorchDispatchMode):
 def prepare(steps: int) -> tuple[NextScaleTransformer, list[PackedBatch], PackedBatch]:
     """Return the untrained model, a batch for each step, and a batch of other documents to measure."""
     torch.manual_seed(0)
-    text, tokenizer = load_text(NAME), load_tokenizer(require_export("builtin").trained.decoder)
+    text, tokenizer = load_text(NAME), nextscale.load("builtin", device="cpu").tokenizer
     model = new_transformer(Model(pretrained=NAME), tokenizer).train()
     _, schedule, codes_BN = generate_examples()
     *images, held_out = (
