@@ -45,8 +45,8 @@ class ExtraInputs(nn.ModuleDict):
             "neighbours": WINDOW_CELLS * codes,
             "source": (WINDOW_CELLS + 1) * codes,
         }
-        self._of_cells = [name for name in config.extra_inputs if name in widths]
-        self.widths = [widths[name] for name in self._of_cells]
+        self.of_cells = [name for name in config.extra_inputs if name in widths]
+        self.widths = [widths[name] for name in self.of_cells]
         for name in config.extra_inputs:
             deeper = (
                 [] if name in ("position", "prompt") else [nn.GELU(), nn.Linear(hidden, hidden, bias=False)]
@@ -71,7 +71,7 @@ class ExtraInputs(nn.ModuleDict):
         """
         images, _, height, width = own_ICHW.shape
         found = []
-        for name, size in zip(self._of_cells, self.widths, strict=True):
+        for name, size in zip(self.of_cells, self.widths, strict=True):
             if name == "position":
                 found.append(_waves(height, width, own_ICHW.device).expand(images, -1, -1))
             elif name == "neighbours":
@@ -87,7 +87,7 @@ class ExtraInputs(nn.ModuleDict):
 
         Each extra input, such as position or neighbours, has its own network, and their outputs are summed.
         """
-        parts = zip(self._of_cells, torch.split(features, self.widths, dim=-1), strict=True)
+        parts = zip(self.of_cells, torch.split(features, self.widths, dim=-1), strict=True)
         return torch.stack([self[name](part) for name, part in parts]).sum(0)
 
     def prompts(self, batch: PackedBatch, texts_TE: Tensor, is_text_T: Tensor, boi: int) -> Tensor:
@@ -138,6 +138,11 @@ def _contrasts(features_ICHW: Tensor) -> Tensor:
 def _waves(height: int, width: int, device: torch.device) -> Tensor:
     """Return sine and cosine features [M, F] of each cell's centre, relative to the image's size."""
     rows_H, columns_W = ((torch.arange(side, device=device) + 0.5) / side for side in (height, width))
-    centres_M2 = torch.cartesian_prod(rows_H, columns_W)
-    angles_MF = (math.pi * centres_M2[:, :, None] * torch.arange(1, _WAVES + 1, device=device)).flatten(1)
+    return encode_centres(torch.cartesian_prod(rows_H, columns_W))
+
+
+def encode_centres(centres_M2: Tensor) -> Tensor:
+    """Return sine and cosine features [M, F] of points whose two coordinates are between 0 and 1."""
+    frequencies_F = torch.arange(1, _WAVES + 1, device=centres_M2.device)
+    angles_MF = (math.pi * centres_M2[:, :, None] * frequencies_F).flatten(1)
     return torch.cat([angles_MF.sin(), angles_MF.cos()], dim=1)

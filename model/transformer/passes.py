@@ -87,7 +87,7 @@ class PassInputs(nn.Sequential):
         super().__init__(
             nn.Linear(width, hidden, bias=False), nn.GELU(), nn.Linear(hidden, hidden, bias=False)
         )
-        self.width, self._most_passes = width, config.passes
+        self.width, self.most_passes = width, config.passes
 
     def reset_parameters(self, is_trained: bool) -> None:
         """Initialise the network. For a transformer that `is_trained`, it adds nothing at first."""
@@ -108,7 +108,7 @@ class PassInputs(nn.Sequential):
             cells: the cells of one pass. If they are given, the result is [I, P, F].
         """
         images, codes, height, width = own_ICHW.shape
-        arrays = _describe_passes((height, width), self._most_passes)
+        arrays = describe_passes((height, width), self.most_passes)
         if cells is not None:
             arrays = arrays[0][:, cells], arrays[1][cells]
         is_earlier_KM, pass_MF = (copy_to_device(torch.from_numpy(one), own_ICHW.device) for one in arrays)
@@ -130,7 +130,7 @@ def _extract_windows(features_ICHW: Tensor, side: int, cells: Indices | None) ->
 
 
 @lru_cache(maxsize=256)
-def _describe_passes(grid: Grid, most_passes: int) -> tuple[npt.NDArray[np.float32], npt.NDArray[np.float32]]:
+def describe_passes(grid: Grid, most_passes: int) -> tuple[npt.NDArray[np.float32], npt.NDArray[np.float32]]:
     """Return, for each cell of a grid, which neighbours are sampled before it, and its own sampling pass.
 
     These inputs of `PassInputs` depend only on the grid, and not on any codes.

@@ -12,15 +12,17 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Sequence
 
+import numpy as np
 import torch
 from torch import Tensor, nn
-from torch.nn.functional import gelu, interpolate, pad
+from torch.nn.functional import embedding, gelu, interpolate, pad
 
 from nextscale.model.portable_ops import copy_to_device, resize_by_area
 from nextscale.model.residual_convolutions import convolve, filter_width
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.transformer.config import ContextMode, TransformerConfig
 from nextscale.model.transformer.extra_inputs import ExtraInputs, optional_source_features, source_features
+from nextscale.model.transformer.joined_scales import build_extra_features, build_pass_features, join_scales
 from nextscale.model.transformer.layout import ImageGroup
 from nextscale.model.transformer.passes import Indices, PassInputs
 
@@ -82,6 +84,9 @@ class VisualEmbedding(nn.Module):
         filters_KF = self._filters()
         if filters_KF is not None:  # The filters must get a gradient even if no scales are summed.
             no_rows = no_rows + filters_KF[:0, :1]
+        no_cells = pad(no_rows, (0, sum(self._feature_widths()[1:])))
+        if none.is_cuda:
+            return self._embed_joined_scales(images, rows, filters_KF, no_cells)
         blocks = [
             self._blocks(
                 rows_PC.reshape(*group.inputs_IN.shape, -1),
@@ -94,7 +99,6 @@ class VisualEmbedding(nn.Module):
             )
             for group, rows_PC, source_PC in zip(images, rows, rows[len(images) :], strict=False)
         ]
-        no_cells = pad(no_rows, (0, sum(self._feature_widths()[1:])))
         cells = [cells_PC for found in blocks for cells_PC in found.values()]
         *shown, nothing = _apply_in_one_call(self._connect, [*cells, no_cells])
         labels_LE = self._labels(
@@ -103,6 +107,63 @@ class VisualEmbedding(nn.Module):
         markers_2E = self.markers(torch.arange(2, device=none.device))
         inputs = _lay_out(images, [len(found) for found in blocks], shown, labels_LE, markers_2E)
         return torch.cat([*inputs, nothing + labels_LE[:0] + markers_2E[:0]])
+
+    def _embed_joined_scales(
+        self,
+        images: Sequence[ImageGroup],
+        rows: Sequence[Tensor],
+        filters_KF: Tensor | None,
+        no_cells: Tensor,
+    ) -> Tensor:
+        """Compute the result of `forward` in few operators, which round differently.
+
+        `rows` holds the code embeddings of each group, followed by those of each group's source images.
+        """
+        cells = [
+            self._join_cells(group, rows_PC, source_PC, filters_KF)
+            for group, rows_PC, source_PC in zip(images, rows, rows[len(images) :], strict=False)
+        ]
+        cells_PE = self._connect(torch.cat([*cells, no_cells]))
+        labels = [
+            (scale, len(group.schedule.grids)) for group in images for scale in (1, *_list_scales(group))
+        ]
+        labels_LE = self._labels(labels)
+        markers_2E = self.markers(torch.arange(2, device=no_cells.device))
+        inputs_P, label_P = copy_to_device(torch.from_numpy(_index_positions(images)), no_cells.device)
+        no_label_1E = labels_LE.new_zeros(1, labels_LE.shape[1])
+        inputs_PE = embedding(inputs_P, torch.cat([markers_2E, cells_PE]))
+        return inputs_PE + embedding(label_P, torch.cat([no_label_1E, labels_LE]))
+
+    def _join_cells(
+        self, group: ImageGroup, rows_PC: Tensor, source_PC: Tensor, filters_KF: Tensor | None
+    ) -> Tensor:
+        """Return the features [P, C or more] that `_blocks` gives a group, image after image."""
+        schedule, scales, behind = group.schedule, _list_scales(group), int(group.mode == "shifted")
+        rows_INC, grids = (
+            rows_PC.reshape(*group.inputs_IN.shape, -1),
+            schedule.grids[scales.start - 1 : scales.stop - 1],
+        )
+        if not scales:
+            return rows_PC.new_zeros(0, sum(self._feature_widths()))
+        source = None
+        if group.mode == "final":
+            features_ICP = _sum(rows_INC, filters_KF, schedule, scales[-1]).flatten(2)
+        elif self.accumulated or group.source:
+            sums_KICHW = torch.stack(_contributions(rows_INC, filters_KF, schedule, len(scales))).cumsum(0)
+            features_ICP = join_scales([resize_by_area(*one) for one in zip(sums_KICHW, grids, strict=True)])
+        if group.source:
+            source_ICHW = _sum(source_PC.view(*group.source[1].shape, -1), filters_KF, group.source[0])
+            source = join_scales([resize_by_area(source_ICHW, grid) for grid in grids]), features_ICP
+        if group.mode != "final" and not self.accumulated:
+            coarser = (_on_grid(rows_INC, schedule, scale - behind) for scale in scales)
+            features_ICP = join_scales([_resample(*one) for one in zip(coarser, grids, strict=True)])
+        parts = [features_ICP.mT]
+        if self.extra and self.extra.widths:
+            parts += build_extra_features(self.extra, grids, features_ICP, source)
+        if self.passes:
+            own_ICP = rows_INC[:, schedule.starts[1] :][:, : features_ICP.shape[2]].mT if behind else None
+            parts += build_pass_features(self.passes, grids, features_ICP, own_ICP)
+        return torch.cat(parts, dim=2).flatten(0, 1)
 
     def _blocks(
         self,
@@ -323,6 +384,30 @@ def _lay_out(
         eoi = markers_2E[1:].expand(each[0], 1, -1)
         inputs.append(torch.cat([boi, *blocks, eoi], dim=1).flatten(0, 1))
     return inputs
+
+
+def _list_scales(group: ImageGroup) -> range:
+    """Return the numbers of the scales that have a block of inputs in a group's images."""
+    last = group.scales or len(group.schedule.grids)
+    return range({"shifted": 2, "native": 1, "final": last}[group.mode], last + 1)
+
+
+def _index_positions(images: Sequence[ImageGroup]) -> Indices:
+    """Return two indices for each position of the images, [2, P]: one into the inputs, one into the labels.
+
+    The inputs are `<boi>`, `<eoi>` and then all cells. The labels are a row of zeros for `<eoi>`, and then
+    each group's labels of `<boi>` and of its blocks.
+    """
+    found, cell, label = [np.zeros((2, 0), np.int64)], 2, 1
+    for group in images:
+        count, lengths = len(group.inputs_IN), [group.schedule.lengths[s - 1] for s in _list_scales(group)]
+        indices_2IM = np.zeros((2, count, sum(lengths) + 2), np.int64)
+        indices_2IM[0, :, 1:-1] = cell + np.arange(count * sum(lengths)).reshape(count, sum(lengths))
+        indices_2IM[0, :, -1] = 1
+        indices_2IM[1, :, :-1] = label + np.repeat(np.arange(len(lengths) + 1), [1, *lengths])
+        found.append(indices_2IM.reshape(2, -1))
+        cell, label = cell + count * sum(lengths), label + len(lengths) + 1
+    return np.concatenate(found, axis=1)
 
 
 def _on_grid(rows_INC: Tensor, schedule: ScaleSchedule, scale: int) -> Tensor:
