@@ -66,6 +66,8 @@ class PretendGpu:
     """The bytes of the tensors that exist."""
     reserved: int = 0
     """The bytes that torch's caching allocator would hold: the peak since the last `empty_cache`."""
+    watch: Callable[[int, int], None] | None = None
+    """A function that is called at every operator, view or wait, with its counts of operators and waits."""
     _storages: set[int] = field(default_factory=set)
 
     def holds(self, tensor: Tensor) -> bool:
@@ -97,6 +99,11 @@ class PretendGpu:
         device = CUDA if self.holds(tensor) else tensor.device
         return {"shape": tensor.shape, "dtype": tensor.dtype, "device": device}
 
+    def _synchronize(self, *_: Any) -> None:
+        self.waits[find_calling_line()] += 1
+        if self.watch:
+            self.watch(0, 1)
+
     def _empty_cache(self) -> None:
         self.reserved = self.allocated
 
@@ -115,7 +122,7 @@ class PretendGpu:
             "cuda.get_device_properties": lambda *_: properties,
             "cuda.is_bf16_supported": lambda including_emulation=True: including_emulation or major >= 8,
             "cuda.is_current_stream_capturing": lambda: False,
-            "cuda.synchronize": lambda *_: self.waits.update([find_calling_line()]),
+            "cuda.synchronize": self._synchronize,
             "cuda.empty_cache": self._empty_cache,
             "cuda.memory_allocated": lambda *_: self.allocated,
             "cuda.memory_reserved": lambda *_: self.reserved,
@@ -258,6 +265,8 @@ class _Operators(TorchDispatchMode):
                 with self:
                     return operation._op_dk(_COMPOSITE, *args, **(kwargs or {}))
             if operation.is_view or operation in (aten._unsafe_view.default, aten.detach_.default):
+                if self._gpu.watch:
+                    self._gpu.watch(0, 0)
                 return operation(*args, **(kwargs or {}))
             return self._run(operation, args, kwargs or {})
 
@@ -269,10 +278,12 @@ class _Operators(TorchDispatchMode):
         elif to_gpu is None:
             to_gpu = reads_gpu
         refuse_mixed_devices(operation, args, kwargs, gpu.holds, to_gpu)
-        if waits_for_gpu(operation, args, kwargs, gpu.holds, to_gpu):
+        if waits := waits_for_gpu(operation, args, kwargs, gpu.holds, to_gpu):
             gpu.waits[find_calling_line()] += 1
-        if operation.namespace == "aten" and "empty" not in operation.__name__:
+        if computes := operation.namespace == "aten" and "empty" not in operation.__name__:
             (gpu.operators if reads_gpu or to_gpu else gpu.cpu_operators)[operation.__name__] += 1
+        if gpu.watch:
+            gpu.watch(int(computes and (reads_gpu or to_gpu)), int(waits))
         result = compute_on_cpu(operation, args, kwargs)
         if to_gpu and not operation._schema.is_mutable:
             for tensor in find_tensors(result):
