@@ -4,8 +4,9 @@
 
 Each step has a paragraph of prose and a captioned image of shapes. The fp16 runs use the attention of a T4,
 once under autocast and once with DeepSpeed's fp16 weights. The noise is the difference between two runs in
-fp32 that read the same documents in another order. Matrix products are computed as tensor cores compute them:
-from fp16 factors, summed in fp32, and rounded to fp16.
+fp32 that read the same documents in another order. The first gradient of each run is compared with that of
+fp32 too, beside bf16's. Matrix products are computed as tensor cores compute them: from fp16 factors, summed
+in fp32, and rounded to fp16.
 """
 
 from __future__ import annotations
@@ -23,7 +24,7 @@ from torch import Tensor
 from torch.utils._python_dispatch import TorchDispatchMode
 
 import nextscale
-from bench.gpu.gpu_agreement import PROMPTS, generate_examples
+from bench.gpu.gpu_agreement import PROMPTS, closeness, generate_examples
 from bench.harness import write_result
 from nextscale.jobs.common.models.load import load_text, new_transformer
 from nextscale.jobs.common.models.settings import Model
@@ -38,6 +39,8 @@ from nextscale.model.transformer.model import NextScaleTransformer
 NAME = "HuggingFaceTB/SmolLM2-135M-Instruct"
 STEPS, LEARNING_RATE = 8, 1e-4
 
+_GRADIENT_STRIDE = 97
+"""The distance between the gradient's elements that are compared, which saves memory."""
 _PRODUCTS = {torch.ops.aten.mm.default, torch.ops.aten.addmm.default, torch.ops.aten.bmm.default}
 
 
@@ -78,7 +81,7 @@ def train(
     dtype: torch.dtype,
     zero_stage: int | None = None,
 ) -> dict[str, Any]:
-    """Train a copy of the model for one step on each batch, and return its losses and its overflows."""
+    """Train a copy of the model for one step on each batch, and return its losses and first gradient."""
     model, is_half, sizes = copy.deepcopy(model), dtype == torch.float16, list[Tensor]()
     for layer in model.model.layers:
         layer.register_forward_hook(
@@ -92,15 +95,19 @@ def train(
     ):
         engine = start_engine(model, ALONE, zero_stage, 0.05, 1, dtype)
     as_on_t4 = patch("nextscale.model.transformer.model.pack_attention", BucketedAttention)
-    losses, norms = [], []
+    losses, norms, gradient = [], [], None
     with as_on_t4 if is_half else nullcontext(), TensorCores():  # type: ignore[no-untyped-call]
         [before] = engine.measure([held_out])
         for batch in batches:
             [report], norm = engine.update([batch], float(batch.weights_T.sum()), LEARNING_RATE)
             losses.append(float(report.loss_sum.detach() / report.weight_sum))
             norms.append(norm)
+            if gradient is None:  # After one step, Adam's mean is a multiple of the gradient.
+                means = (mean for name, mean in engine.tensors() if name.endswith("/exp_avg"))
+                gradient = torch.cat([mean.flatten()[::_GRADIENT_STRIDE].clone() for mean in means])
         [after] = engine.measure([held_out])
     return {
+        "gradient": gradient,
         "losses": losses,
         "held_out_loss": [float(report.loss_sum / report.weight_sum) for report in (before, after)],
         "overflows": int((~np.isfinite(norms)).sum()),
@@ -110,13 +117,19 @@ def train(
 
 
 def compare(steps: int) -> dict[str, dict[str, Any]]:
-    """Return the results of the two runs in fp32 and of the two runs in fp16, by name."""
+    """Return the results of each run by its name, with the relative error of its first gradient."""
     model, batches, held_out = prepare(steps)
-    return {
+    runs = {
         "fp32": train(model, batches, held_out, torch.float32),
         "fp32, another order": train(model, batches[::-1], held_out, torch.float32),
         "fp16, autocast": train(model, batches, held_out, torch.float16),
         "fp16, DeepSpeed": train(model, batches, held_out, torch.float16, zero_stage=1),
+        "bf16, autocast": train(model, batches, held_out, torch.bfloat16),
+    }
+    gradients = {name: run.pop("gradient") for name, run in runs.items()}
+    return {
+        name: run | {"gradient_error": 1 - closeness(gradients[name], gradients["fp32"])}
+        for name, run in runs.items()
     }
 
 

@@ -5,6 +5,7 @@ import torch
 from tests.published import SMOLLM, SMOLVLM
 from transformers import AutoModelForCausalLM, AutoModelForImageTextToText
 
+from bench.training import float16
 from nextscale.jobs.common.models.load import load_text, load_tokenizer, new_transformer
 from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.train.loop import task_of
@@ -34,6 +35,18 @@ def test_smollm2_after_alignment(published, make_spec):
     aligned = NextScaleTransformer.from_pretrained(f"{spec.output}/model")
     assert aligned.visual.scale_count.weight.any()  # which starts at zero
     require_same_text(aligned, AutoModelForCausalLM, SMOLLM)
+
+
+@pytest.mark.chaos
+def test_smollm2_trains_in_fp16_within_the_noise_of_fp32(published):
+    published(float16.NAME)
+    runs = float16.compare(steps=3)
+    exact = runs["fp32"]["held_out_loss"][1]
+    noise = abs(runs["fp32, another order"]["held_out_loss"][1] - exact)
+    for run in (runs["fp16, autocast"], runs["fp16, DeepSpeed"]):
+        assert (run["overflows"], run["largest_activation"] > 2**14) == (0, True)
+        assert run["gradient_error"] < 0.03 < runs["bf16, autocast"]["gradient_error"]
+        assert 0 < abs(run["held_out_loss"][1] - exact) < noise
 
 
 def test_the_language_model_of_smolvlm(published, tokenizer_folder):

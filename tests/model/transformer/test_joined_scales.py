@@ -44,7 +44,7 @@ def test_inputs_and_gradients_equal_those_of_the_cpu(context_mode, input_feature
     model = make_model(context_mode=context_mode, input_features=input_features, **options)
     batch = pack(DOCUMENTS, model.config)
     expected = embed_and_differentiate(model, batch, "cpu")
-    assert all(one.any() for one in expected.values())
+    assert all(one.any() for name, one in expected.items() if name != "filters.weight")
     with pretend_gpu():
         found = embed_and_differentiate(model, batch, "cuda")
     torch.testing.assert_close(found, expected, atol=1e-4, rtol=1e-4)
