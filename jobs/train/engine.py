@@ -24,6 +24,7 @@ from nextscale.jobs.common.media.tensors import mixed_precision
 from nextscale.jobs.train.batch_threads import BatchThreads
 from nextscale.jobs.train.deepspeed_setup import (
     MOST_IN_BUCKET,
+    MOST_IN_LONE_BUCKET,
     import_deepspeed,
     initialize,
     overlapped_bucket,
@@ -382,6 +383,8 @@ class _ZeroEngine:
             if spec.update_shard
         }
         config = zero_config(zero_stage, batches, dtype, sum(sizes), offload, overlapped)
+        if (world.size, dtype, zero_stage) == (1, torch.float16, 1):
+            config["zero_optimization"]["reduce_bucket_size"] = min(sum(sizes), MOST_IN_LONE_BUCKET)
         self._engine = initialize(model, guarded, config)  # also broadcasts rank 0's model to the other ranks
         optimizer = self._engine.optimizer
         for shard in _shards(optimizer):

@@ -129,7 +129,7 @@ def test_a_machine_on_which_torch_works_passes(machine, check, tmp_path, driver)
     assert check() == doctor(tmp_path) == []
 
 
-@pytest.mark.parametrize(("gpu", "precision"), [(T4, "float32"), (CARD, "bfloat16")])
+@pytest.mark.parametrize(("gpu", "precision"), [(T4, "float16"), (CARD, "bfloat16")])
 def test_doctor_names_the_precision_of_a_gpu_that_passes(machine, check, tmp_path, gpu, precision):
     machine(gpus=[gpu])
     assert check() == doctor(tmp_path) == []

@@ -11,7 +11,7 @@ from torch import Tensor
 
 from nextscale.jobs.plan.estimate import activations
 from nextscale.jobs.plan.estimate.activations import Learner, count_parameters
-from nextscale.jobs.train.deepspeed_setup import MOST_IN_BUCKET
+from nextscale.jobs.train.deepspeed_setup import MOST_IN_BUCKET, MOST_IN_LONE_BUCKET
 from nextscale.jobs.train.optimizer_settings import ADAMW, OPTIMIZERS
 from nextscale.model.meta_init import init_on_meta
 from nextscale.model.scales import ScaleSchedule
@@ -147,7 +147,11 @@ class TransformerTraining:
             )
         if self.dtype == torch.float16 and self.workers == 1:
             # The same holds for a single worker in fp16, whose bucket is in fp16 under ZeRO 2.
-            return 2 * whole + sharded + (4 if self.zero_stage == 1 else 6) * bucket
+            return (
+                2 * whole
+                + sharded
+                + (4 * min(bucket, MOST_IN_LONE_BUCKET) if self.zero_stage == 1 else 6 * bucket)
+            )
         # Gradient reduction needs two buckets and a flat copy. ZeRO 2 has them in half precision with one
         # more copy in fp32, and ZeRO 1 has them all in fp32.
         if self.zero_stage == 2:

@@ -95,8 +95,11 @@ def test_cards_without_bf16_or_of_another_kind_are_named():
     assert "4 x NVIDIA H100 (79 GiB) on a and 2 more; 1 x Tesla T4 (15 GiB) on c" in describe_mixed_gpus(
         nodes
     )
-    assert "Tesla T4 has no bfloat16, so it trains in float32, and so do all" in describe_missing_bf16(nodes)
-    assert "in float32. That takes" in describe_missing_bf16([machine("colab", T4)])
+    assert (
+        "Tesla T4 has no bfloat16, so it trains the transformer in float16, and so"
+        in describe_missing_bf16(nodes)
+    )
+    assert "in float16. Tokenizers" in describe_missing_bf16([machine("colab", T4)])
 
 
 def test_cards_are_those_of_torch(monkeypatch):

@@ -7,18 +7,22 @@ from pathlib import Path
 
 import pytest
 import torch
+import torch.distributed as dist
 from documents import CONFIG, make_model
 from tests.jobs.train.conftest import run_two
-from tests.jobs.train.test_train_precision import PHOTOS, attended, held_out_losses, step_once  # noqa: F401
+from tests.jobs.train.test_train_precision import DOCUMENTS, PHOTOS, attended, held_out_losses, step_once  # noqa: F401
 from tests.model.pretend_gpu import CUDA, pretend_gpu
 
 from nextscale.infra.outputs.manifest import read_table
 from nextscale.jobs.train import loss_scale, run
 from nextscale.jobs.train.checkpoints import read_checkpoint
+from nextscale.jobs.train.deepspeed_setup import import_deepspeed
+from nextscale.jobs.train.engine import start_engine
 from nextscale.jobs.train.loop import task_of
 from nextscale.jobs.train.loss_scale import INITIAL_SCALE, LossScale, read_loss_scale
 from nextscale.jobs.train.publish import METRICS, to_rows
-from nextscale.jobs.train.world import World
+from nextscale.jobs.train.world import ALONE, World
+from nextscale.model.transformer.layout import pack
 from nextscale.model.transformer.loss import OutputHead, weighted_loss
 from nextscale.model.transformer.model import NextScaleTransformer
 
@@ -191,6 +195,22 @@ def test_a_training_that_began_in_fp32_does_not_go_on_in_fp16(stage, precision, 
     resumed.run()
     assert resumed.dtypes == {dtype}
     assert any("resumes in float32" in line for line in resumed.lines) == (dtype == FP32)
+
+
+@pytest.mark.integration
+def test_a_single_process_of_deepspeed_updates_alike_with_a_bucket_smaller_than_its_tensors(monkeypatch):
+    if not dist.is_initialized():
+        dist.init_process_group("gloo", store=dist.HashStore(), rank=0, world_size=1)
+    monkeypatch.setattr(
+        type(import_deepspeed(ALONE.device).get_accelerator()), "is_fp16_supported", lambda _: True
+    )
+    found = []
+    for bucket in (2**24, 100):
+        monkeypatch.setattr("nextscale.jobs.train.engine.MOST_IN_LONE_BUCKET", bucket)
+        engine = start_engine(make_model().train(), ALONE, 1, 0.1, 2, FP16)
+        assert 0 < engine.update([pack(DOCUMENTS, CONFIG)] * 2, 100, 1e-2)[1] < math.inf
+        found.append(dict(engine.tensors()))
+    torch.testing.assert_close(*found, atol=0, rtol=0)
 
 
 WITH_DEEPSPEED = """

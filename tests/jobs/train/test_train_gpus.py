@@ -13,10 +13,11 @@ from tests.model.pretend_gpu import CUDA, pretend_gpu
 from nextscale.assets.train.training import assets
 from nextscale.jobs.common.formats.token_readers import PackReader
 from nextscale.jobs.common.recipe import read_recipe
-from nextscale.jobs.train import run
+from nextscale.jobs.common.runtime.prefetch import load_ahead
+from nextscale.jobs.train import precision, run
 from nextscale.jobs.train.engine import zero_config
 from nextscale.jobs.train.harness import place_workers
-from nextscale.jobs.train.loader import PackLoader, PackOrder
+from nextscale.jobs.train.loader import PackLoader, PackOrder, Slot
 from nextscale.jobs.train.loop import task_of
 from nextscale.jobs.train.publish import METRICS
 from nextscale.jobs.train.run import how_to_compute
@@ -117,23 +118,55 @@ def test_batches_have_few_lengths(packs_folder: str) -> None:
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize(("capability", "packs", "in_bf16"), [((8, 9), 1, True), ((7, 5), 2, False)])
-def test_a_step_of_photos_waits_for_the_gpu_twice_and_has_the_losses_of_a_cpu(
-    capability: tuple[int, int], packs: int, in_bf16: bool, make_spec: Any, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize(("capability", "packs", "expected_waits"), [((8, 9), 1, 2), ((7, 5), 2, 4)])
+def test_a_step_of_photos_seldom_waits_for_the_gpu_and_has_the_losses_of_a_cpu(
+    capability: tuple[int, int],
+    packs: int,
+    expected_waits: int,
+    make_spec: Any,
+    monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """It waits for the gradient's norm and for the losses. The last step also saves the model."""
+    """It waits for the gradient's norm and for the losses, and in fp16 for the loss scale's two numbers.
+
+    The last step also saves the model.
+    """
     sizes = "model.sizes={hidden: 32, layers: 1, heads: 1, kv_heads: 1, intermediate: 32}"
     model = read_recipe(str(SHIPPED / "photos.yaml"), [sizes, "model.passes=16"]).model
     settings = {"optimizer": "muon", "steps": 4, "checkpoint_every": 4, "packs_per_step": packs}
     specs, waits = [make_spec(name, model=model, **settings) for name in ("cpu", "gpu")], []
     monkeypatch.setattr(run, "spare_cores", lambda: 0)
-    monkeypatch.setattr(run, "PADDED_TO", 64)
+    monkeypatch.setattr(precision, "PADDED_TO", 64)
     assert run.train(ALONE, task_of(specs[0])) is None
     with pretend_gpu(capability=capability) as gpu:
         world = World(0, 1, CUDA, lambda *_: waits.append(gpu.waits.copy()))
         assert run.train(world, task_of(specs[1])) is None
     for before, after in pairwise(waits[:3]):
-        assert (after - before).total() == 2, after - before
+        assert (after - before).total() == expected_waits, after - before
     expected, found = (pq.read_table(f"{spec.output}/{METRICS}")["loss"].to_pylist() for spec in specs)
     assert found == pytest.approx(expected, rel=0.01)
-    assert (found != pytest.approx(expected, rel=2e-6)) == in_bf16
+    assert found != expected
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("workers", [1, 0])
+def test_a_loader_process_delivers_packs_in_pinned_memory(
+    workers: int, packs_folder: str, monkeypatch
+) -> None:
+    """Without a loader process nothing is pinned, which is the negative control."""
+    config = TransformerConfig.preset(
+        "tiny", text_vocabulary=10**5, codebook_size=10**5, codebook_width=4, end_id=0
+    )
+    loader, pinned, copied = PackLoader(PackReader([packs_folder]), 0, config, 0.0, 0.0, None), [], []
+    monkeypatch.setattr(
+        torch.Tensor, "pin_memory", lambda tensor: pinned.append(tensor.clone()) or pinned[-1]
+    )
+    for name in ("cuda.is_available", "accelerator.is_available"):
+        monkeypatch.setattr(f"torch.{name}", lambda: True)
+    for name in ("current_device_index", "set_device_index"):
+        monkeypatch.setattr(f"torch.accelerator.{name}", lambda *_: 0)
+    monkeypatch.setattr("torch.accelerator.current_accelerator", lambda *_, **__: GPU)
+    ((batch,),) = load_ahead(loader.batches, [[Slot(2, 0)]], workers)
+    monkeypatch.setattr(torch.Tensor, "to", lambda tensor, *_, **__: copied.append(tensor))
+    batch.packed.to("cuda")
+    assert len(copied) > 10
+    assert {any(one is other for other in pinned) for one in copied} == {bool(workers)}

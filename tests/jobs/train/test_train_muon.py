@@ -1,12 +1,19 @@
 from __future__ import annotations
 
 import copy
+from collections.abc import Callable
+from dataclasses import replace
+from types import SimpleNamespace
+from unittest.mock import patch
 
 import pytest
 import torch
+from tests.model.pretend_gpu import pretend_gpu
 from torch import nn
 
 from nextscale.jobs.train.muon import Muon, orthogonal
+from nextscale.jobs.train.sharded_muon import update_shard
+from nextscale.jobs.train.world import ALONE
 
 
 @pytest.mark.parametrize("shape", [(6, 6), (12, 5), (5, 12)])
@@ -44,3 +51,66 @@ def test_it_is_torchs_own_but_for_rounding() -> None:
             optimizer.step()
     moved = (mine.weight - start).norm()
     assert (mine.weight - theirs.weight).norm() < 0.02 * moved
+
+
+def test_fp16_is_closer_to_fp32_than_bf16_is() -> None:
+    matrix = 1e-6 * torch.randn(96, 256, generator=torch.Generator().manual_seed(0))
+    half, brain = (
+        (orthogonal(matrix, one) - orthogonal(matrix)).norm() for one in (torch.float16, torch.bfloat16)
+    )
+    assert 0 < half < brain / 3
+
+
+def step_on(device: str, sharded: bool, layers: int) -> tuple[torch.Tensor, int]:
+    """Update three matrices for each layer. A shard ends in the middle of the last matrix."""
+    generator, shapes = torch.Generator().manual_seed(0), [(8, 8), (20, 8), (8, 20)] * layers
+    with pretend_gpu() as gpu:
+        weights = [nn.Parameter(torch.randn(shape, generator=generator).to(device)) for shape in shapes]
+        for weight in weights:
+            weight.grad = torch.randn(weight.shape, generator=generator).to(device)
+        step = Muon(weights, lr=0.1, weight_decay=0.1, stacked=device == "cuda").step
+        if sharded:
+            step, weights = shard(weights)
+        step()
+        gpu.operators.clear()
+        step()
+        return torch.cat([one.detach().flatten() for one in weights]).cpu(), gpu.operators.total()
+
+
+def shard(weights: list[nn.Parameter]) -> tuple[Callable[[], None], list[nn.Parameter]]:
+    """Lay out the matrices as ZeRO does in the first of two processes, and return its step and its shard."""
+    gradients = torch.cat([one.grad.flatten() for one in weights])
+    size, start = len(gradients) - 50, 0
+    flat = nn.Parameter(torch.cat([one.detach().flatten() for one in weights])[:size].clone())
+    flat.grad, rest = gradients[:size].clone(), nn.functional.pad(gradients[size:], (0, size - 50))
+    for weight in weights:
+        own = min(weight.numel(), size - start)
+        addresses = {"hp_fragment_address": start, "lp_fragment_address": 0}
+        weight._hp_mapping = SimpleNamespace(
+            **{k: SimpleNamespace(start=v, numel=own) for k, v in addresses.items()}
+        )
+        start += own
+    group = {"params": [flat], "matrices": weights, "lr": 0.1, "weight_decay": 0.1}
+    state = {flat: {name: torch.zeros_like(flat) for name in ("exp_avg", "exp_avg_sq")}}
+
+    def step() -> None:
+        with patch(
+            "torch.distributed.all_gather", lambda parts, own: torch._foreach_copy_(parts, [own, rest])
+        ):
+            update_shard(group, state, replace(ALONE, size=2), torch.float32)
+
+    return step, [flat]
+
+
+@pytest.mark.parametrize("sharded", [False, True])
+def test_a_gpu_stacks_equal_shapes_within_a_limit_and_gets_the_cpus_update(
+    sharded: bool, monkeypatch
+) -> None:
+    expected, _ = step_on("cpu", sharded, layers=4)
+    found, operators = step_on("cuda", sharded, layers=4)
+    torch.testing.assert_close(found, expected)
+    assert operators == step_on("cuda", sharded, layers=8)[1] <= 250
+    monkeypatch.setattr("nextscale.jobs.train.muon.MAX_STACKED", 160)
+    found, more = step_on("cuda", sharded, layers=4)
+    torch.testing.assert_close(found, expected)
+    assert more > 2 * operators

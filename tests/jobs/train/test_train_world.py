@@ -114,11 +114,13 @@ from nextscale.jobs.train.world import World
 rank, folder = int(sys.argv[1]), sys.argv[2]
 dist.init_process_group("gloo", init_method=f"file://{folder}/store", rank=rank, world_size=2)
 world = World(rank, 2, torch.device("cpu"), print)
-own = [torch.bfloat16, torch.float32 if rank else torch.bfloat16]
-print(json.dumps([str(world.agree_on_dtype(dtype)) for dtype in own]))
+half, brain, full = torch.float16, torch.bfloat16, torch.float32
+own = [(brain, brain), (brain, full), (brain, half), (half, full)]
+print(json.dumps([str(world.agree_on_dtype(pair[rank])) for pair in own]))
 """
 
 
 @pytest.mark.integration
-def test_one_process_without_bf16_makes_all_compute_in_fp32(tmp_path: Path) -> None:
-    assert run_two(DTYPES, tmp_path) == [["torch.bfloat16", "torch.float32"]] * 2
+def test_one_process_without_bf16_makes_all_compute_in_its_dtype(tmp_path: Path) -> None:
+    expected = ["torch.bfloat16", "torch.float32", "torch.float16", "torch.float32"]
+    assert run_two(DTYPES, tmp_path) == [expected] * 2

@@ -7,6 +7,7 @@ import re
 from unittest.mock import Mock
 
 import pytest
+import torch
 
 from nextscale.assets.execution.at_launch import form, with_given
 from nextscale.assets.execution.build import spec_of
@@ -27,6 +28,9 @@ from nextscale.jobs.generate.device import job_device
 from nextscale.jobs.plan.estimate.gpu_cards import Card, Hardware, parse_card
 from nextscale.jobs.plan.estimate.memory_fit import Fitter
 from nextscale.jobs.plan.preflight.memory import hardware_of
+from nextscale.jobs.train.checkpoints import Checkpoints
+from nextscale.jobs.train.publish import to_table
+from nextscale.jobs.train.world import ALONE
 from nextscale.pipelines.api.announcements import describe_training_caveats
 from nextscale.pipelines.api.build import build
 from nextscale.pipelines.cli.plan import plan
@@ -186,22 +190,38 @@ def test_the_smallest_of_mixed_cards_counts(project_of, machine):
 
 
 @pytest.mark.integration
-def test_a_card_without_bf16_is_checked_in_fp32(project_of, machine):
+def test_a_card_without_bf16_is_checked_in_fp16_unless_the_stage_asks_for_fp32(project_of, machine):
     project = project_of("one-gpu")
     machine(14.6, capability=(8, 0))
     assert not any("bfloat16" in line for line in check(project))
     machine(14.6, capability=(7, 5))
+    (warning,) = (line for line in check(project) if line.startswith("warning"))
+    assert "trains the transformer in float16" in warning
     with pytest.raises(UserError, match=r"^training/\w+: needs about .* It fits in .* with --set [^\n]*$"):
-        check(project)
-    machine(32, capability=(7, 0))
-    assert any("trains in float32" in line for line in check(project))
+        check(project_of("one-gpu", "stages.pretrain_256.gpu_precision=fp32"))
+
+
+@pytest.mark.integration
+def test_a_training_that_may_resume_in_fp32_gets_settings_that_fit_fp32(project_of, machine):
+    machine(24, capability=(7, 0))
+    project, key = project_of("one-gpu"), "training/pretrain_256"
+    asset, settings = told(project, key)
+    output = spec_of(Place(asset, None, project.home, "f", {}), project).output
+    assert not settings.stage.gradient_checkpointing
+    for step, row in enumerate([{"gradient_scale": 4096.0}, {}], 1):
+        with Checkpoints(f"{output}-shorter", ALONE, str) as checkpoints:
+            checkpoints.save(step, [("weight", torch.ones(1))], to_table([{"step": step} | row]))
+        assert told(project, key)[1].stage.gradient_checkpointing == (not row)
 
 
 @pytest.mark.integration
 def test_jobs_need_more_memory_in_fp32(project_of):
     project = project_of("paper-7b")
     on_gpus = settings_of(project, [one for one in job_assets(project.recipe) if one.resources.gpus != 0])
-    fitters = [Fitter(project.recipe, Hardware(Card("huge", 1e4, None, one), 8)) for one in ((8, 0), (7, 5))]
+    fitters = [
+        Fitter(project.recipe, Hardware(Card("huge", 1e4, None, one), 8, allows_fp16=False))
+        for one in ((8, 0), (7, 5))
+    ]
     for key in ("tokenizer/joint", "training/sft", "training/rl", "evaluation/sft/fixed_prompts"):
         half, full = (fitter.fit(key, on_gpus[key])[1][0].need.gpu for fitter in fitters)
         assert 1.15 * half < full < 3 * half, key
@@ -210,13 +230,13 @@ def test_jobs_need_more_memory_in_fp32(project_of):
 @pytest.mark.parametrize(
     ("gpus", "named", "expected"),
     [
-        ([("Tesla T4", 14.7, (7, 5))], None, (14.7, 8.1, "float32")),
+        ([("Tesla T4", 14.7, (7, 5))], None, (14.7, 65, "float16")),
         ([("NVIDIA A100-SXM4-80GB", 79, (8, 0))], None, (79, 312, "bfloat16")),
         ([("NVIDIA L40S", 44, (8, 9))], None, (44, 362, "bfloat16")),
         ([("NVIDIA A2", 15, (8, 6))], None, (15, None, "bfloat16")),
-        ([("NVIDIA L4", 22, (8, 9)), ("Tesla V100-SXM2-32GB", 32, (7, 0))], None, (22, 8.1, "float32")),
-        ([("Tesla T4", 14.7, (7, 5))], "8", (8, 8.1, "float32")),
-        ([], "Tesla T4", (14.6, 8.1, "float32")),
+        ([("NVIDIA L4", 22, (8, 9)), ("Tesla V100-SXM2-32GB", 32, (7, 0))], None, (22, 65, "float16")),
+        ([("Tesla T4", 14.7, (7, 5))], "8", (8, 65, "float16")),
+        ([], "Tesla T4", (14.6, 65, "float16")),
     ],
 )
 def test_the_weakest_card_sets_memory_speed_and_precision(project_of, monkeypatch, gpus, named, expected):
@@ -329,11 +349,18 @@ def test_plan_needs_neither_gpus_nor_the_hub(name, tmp_path, capsys):
 
 
 @pytest.mark.integration
-def test_a_plan_on_a_t4_counts_time_and_memory_in_fp32(tmp_path, capsys, monkeypatch):
+def test_a_plan_on_a_t4_counts_the_transformer_in_fp16_and_a_trained_tokenizer_in_fp32(
+    tmp_path, capsys, monkeypatch
+):
     gpus = [Gpu(name="Tesla T4", gib=14.6, capability=(7, 5))]
     monkeypatch.setattr("nextscale.infra.hardware.machines.local_gpus", lambda: gpus)
     plan("one-gpu", ["expected.t2i.count=1e5"], str(tmp_path), as_json=True)
     found = json.loads(capsys.readouterr().out)
-    assert found["memory"]["precision"] == "float32"
-    assert found["cluster"]["tflops"] == pytest.approx(0.4 * 8.1, rel=0.1)
-    assert any("more than the Tesla T4" in line and "--set" in line for line in found["warnings"])
+    assert found["memory"]["precision"] == "float16"
+    assert found["cluster"]["tflops"] == pytest.approx(0.4 * 65, rel=0.1)
+    speeds = {
+        one["asset"]: one["flops"] / one["gpu_hours"] / 3.6e15 for one in found["assets"] if one["gpu_hours"]
+    }
+    assert speeds["training/alignment"] == pytest.approx(0.4 * 65, rel=0.1)
+    assert speeds["tokens/t2i"] == pytest.approx(0.4 * 8.1 / 4, rel=0.1)
+    assert not any("more than the Tesla T4" in line for line in found["warnings"])
