@@ -9,6 +9,7 @@ import pytest
 import torch
 import torch.distributed as dist
 from documents import CONFIG, make_model
+from tests.jobs.support import NARROW_MODEL
 from tests.jobs.train.conftest import run_two
 from tests.jobs.train.test_train_precision import DOCUMENTS, PHOTOS, attended, held_out_losses, step_once  # noqa: F401
 from tests.model.pretend_gpu import CUDA, pretend_gpu
@@ -21,6 +22,7 @@ from nextscale.jobs.train.engine import start_engine
 from nextscale.jobs.train.loop import task_of
 from nextscale.jobs.train.loss_scale import INITIAL_SCALE, LossScale, read_loss_scale
 from nextscale.jobs.train.publish import METRICS, to_rows
+from nextscale.jobs.train.start import export
 from nextscale.jobs.train.world import ALONE, World
 from nextscale.model.transformer.layout import pack
 from nextscale.model.transformer.loss import OutputHead, weighted_loss
@@ -109,7 +111,7 @@ class Training:
         if not isinstance(module, torch.nn.RMSNorm):
             return None
         self.dtypes.add(result.dtype)
-        if self.step not in self.overflows:
+        if self.step not in self.overflows or not result.requires_grad:
             return None
         if self.forward:
             return result * 2**20 / 2**20
@@ -276,3 +278,29 @@ def test_deepspeed_skips_an_overflow_of_one_process_in_all_and_resumes_with_its_
             assert step["norm"] == pytest.approx(expected["norm"], rel=0.02)
             assert step["size"] == pytest.approx(expected["size"], rel=1e-3)
         assert resumed == steps[3:]
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"lora": {"rank": 2}, "trainable": "new"},
+        {"trainable": "connector"},
+        {"gradient_checkpointing": True, "packs_per_step": 2},
+        {"model": NARROW_MODEL.model_copy(update={"experts": 4, "active_experts": 2})},
+        {"learning_rate": 0},
+    ],
+    ids=lambda settings: next(iter(settings)),
+)
+def test_other_features_resume_in_fp16_and_their_checkpoints_can_be_averaged(stage, settings):
+    whole, killed = (
+        Training(stage(name, steps=4, **settings), overflows=(2,)) for name in ("whole", "killed")
+    )
+    assert whole.run() is None
+    with pytest.raises(KilledError):
+        killed.run(kill_at=3)
+    killed.run()
+    assert (killed.rows, killed.weights) == (whole.rows, whole.weights)
+    assert ["overflow" in row for row in whole.rows] == [False, True, False, False]
+    averaged = NextScaleTransformer.from_pretrained(f"{export(whole.spec, [2, 4])}/model")
+    assert all(weight.isfinite().all() for weight in averaged.parameters())

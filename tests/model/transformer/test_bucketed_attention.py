@@ -10,6 +10,7 @@ import torch
 from documents import CONFIG, SMALL, WIDE, image, text
 from tests.model.pretend_gpu import pretend_gpu
 
+from nextscale.model.transformer import bucketed_attention
 from nextscale.model.transformer.attention import FlexPackedAttention, PackedAttention, pack_attention
 from nextscale.model.transformer.bucketed_attention import BucketedAttention, group_by_length
 from nextscale.model.transformer.layout import pack
@@ -54,3 +55,18 @@ def test_launches_do_not_grow_with_the_documents_and_nothing_waits():
 def test_only_gpus_before_ampere_use_buckets(capability, kind):
     with pretend_gpu(capability=capability):
         assert isinstance(pack_attention(pack([[text(4)]], CONFIG).to("cuda")), kind)
+
+
+def test_the_inputs_meet_the_conditions_of_the_memory_efficient_kernel(monkeypatch):
+    """Otherwise torch would copy the mask in every layer, or fall back to a kernel that stores all scores."""
+    calls, attend = [], bucketed_attention.scaled_dot_product_attention
+    monkeypatch.setattr(
+        bucketed_attention, "scaled_dot_product_attention", lambda *x, **y: calls.append(x) or attend(*x, **y)
+    )
+    batch = pack([[text(3), image(SMALL)], [text(201)]], CONFIG)
+    BucketedAttention(batch)(0, *(torch.zeros(len(batch.step_T), heads, 6).half() for heads in (6, 2, 2)))
+    assert len(calls) == 2
+    for *heads, mask in calls:
+        assert {(x.shape[1], x.shape[3], x.stride(3), x.dtype) for x in heads} == {(6, 8, 1, mask.dtype)}
+        assert (mask.stride(3), mask.stride(2) % 8) == (1, 0)
+        assert (mask == 0).any(3).all()  # A query without a key would give NaN.
