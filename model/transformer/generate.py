@@ -28,7 +28,8 @@ from nextscale.model.scales import ScaleSchedule
 from nextscale.model.transformer.adapter import adapted
 from nextscale.model.transformer.attention import without_cudnn_attention
 from nextscale.model.transformer.config import TransformerConfig
-from nextscale.model.transformer.guided_sampling import GuidedStates, draw_scale
+from nextscale.model.transformer.device_codes import report_divergence, take_scale
+from nextscale.model.transformer.guided_sampling import Drawn, GuidedStates, draw_scale
 from nextscale.model.transformer.layout import ImagePart, Part, TextPart, position_count
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.passes import Indices, list_pass_cells
@@ -132,13 +133,16 @@ def generate(
     """
     sampling = sampling or SamplingOptions()
     text = text or TextSampling(sampling.temperature_of_text)
-    branches = _branches(requests, sampling)
+    branches, device = _branches(requests, sampling), model.visual_head.weight.device
+    # A watcher and a request's constraints need the codes on the CPU after every step.
+    stays = device.type == "cuda" and not watch and not any(one.revise or len(one.prefix) for one in requests)
     writers = [
         # Rows of a branch are adjacent, so that they go through attention together.
         Writer(
             request,
             {branch: i * len(requests) + number for i, branch in enumerate(branches)},
             skipped_scales=_skipped_scales(request, sampling),
+            codes_device=device if stays else "cpu",
         )
         for number, request in enumerate(requests)
     ]
@@ -162,9 +166,8 @@ def _write_all(
     coarse = None
     if config.prefix_scales:
         # The adapter for the first scales also processes the context, so it needs its own cache.
-        coarse = Session(
-            model, rows, max(_capacity(writer, config, config.prefix_scales) for writer in writers)
-        )
+        capacity = max(_capacity(writer, config, config.prefix_scales) for writer in writers)
+        coarse = Session(model, rows, capacity, records=True)
     most_tokens = sum(writer.request.most_tokens for writer in writers)
     most_scales = sum(writer.request.most_scales - writer.skipped_scales for writer in writers)
     # Small operations cost less in inference mode. Callbacks stay outside; on GPUs it is untested.
@@ -260,9 +263,8 @@ def _write_token(session: Session, writers: Sequence[Writer], text: TextSampling
         return
     logits_BW = session.model.text_logits(torch.stack([writer.hidden for writer in ready]))
     finite = _all_finite(logits_BW)
-    for writer, logits_W in zip(ready, logits_BW, strict=True):
-        if not writer.images_left:
-            logits_W[-1].fill_(-torch.inf)
+    is_full_B = copy_to_device(torch.tensor([not writer.images_left for writer in ready]), session.device)
+    logits_BW[:, -1].masked_fill_(is_full_B, -torch.inf)
     if text.ids is not None:
         logits_BW[:, text.ids : -1].fill_(-torch.inf)
     generators = [writer.generator for writer in ready]
@@ -304,24 +306,29 @@ def _write_scale(
         with adapted(session.model):
             if scale == 1:
                 _read_adapted(coarse, writers)
-            codes_BL, logits_BLV = _draw_passes(coarse, writers, temperature, sampling)
-        _cache_scale(session, writers, codes_BL, sampling)
+            drawn = _draw_passes(coarse, writers, temperature, sampling)
+        _cache_scale(session, coarse, writers, drawn.codes_BL, sampling)
     else:
-        codes_BL, logits_BLV = _draw_passes(session, writers, temperature, sampling)
-    for number, (writer, codes_L) in enumerate(zip(writers, codes_BL, strict=True)):
-        writer.take_codes(codes_L, None if logits_BLV is None else logits_BLV[number], temperature)
+        drawn = _draw_passes(session, writers, temperature, sampling)
+    codes_BL, logits_BLV = drawn.codes_BL, drawn.logits_BLV
+    if codes_BL.is_cuda:
+        take_scale(writers, codes_BL, _are_finite(drawn.extremes), logits_BLV, temperature)
+    else:
+        for number, (writer, codes_L) in enumerate(zip(writers, codes_BL, strict=True)):
+            writer.take_codes(codes_L, None if logits_BLV is None else logits_BLV[number], temperature)
     continuing = [writer for writer in writers if scale == scales and not writer.finished]
     if continuing:
         rows = [writer.rows["everything"] for writer in continuing]
         others = [writer.rows["images"] for writer in continuing if "images" in writer.rows]
         hidden_RE = session.end_image([*rows, *others], schedule)
+        sources: dict[int, ImagePart] = {}
         for writer, hidden_E in zip(continuing, hidden_RE[: len(rows)], strict=True):
             writer.hidden_E = hidden_E
             written = writer.parts[-1]
             assert isinstance(written, ImagePart)
             # This includes the unconditional row, which is cleared before the next image.
-            for row in writer.rows.values():
-                session.set_source(row, written)
+            sources |= dict.fromkeys(writer.rows.values(), written)
+        session.set_sources(sources)
         if session.model.config.read_again:
             _read_again(session, continuing, schedule, text)
 
@@ -331,44 +338,57 @@ def _draw_passes(
     writers: Sequence[Writer],
     temperature: float,
     sampling: SamplingOptions,
-) -> tuple[Tensor, Tensor | None]:
+) -> Drawn:
     """Sample the codes [B, L] of each image's next scale, one group of cells (a pass) after another.
 
-    Also returns the logits [B, L, V] if a request wants this scale's log-probabilities, and otherwise None.
+    The codes are on the device of the images' earlier codes. The result has the logits [B, L, V] only if a
+    request wants this scale's log-probabilities.
     """
     image, config = writers[0].image, session.model.config
     assert image is not None
     schedule, scale = image.schedule, image.scale
     length, passes = schedule.lengths[scale - 1], list_pass_cells(schedule.grids[scale - 1], config.passes)
     uniforms_BL = _uniforms([writer.generator for writer in writers], length, torch.device("cpu"))
+    order_L, counts = np.concatenate(passes), list(map(len, passes))
+    uniforms = torch.split(copy_to_device(uniforms_BL[:, order_L], session.device), counts, dim=1)
     is_scored = any(scale <= writer.request.scored_scales for writer in writers)
-    codes_BL, logits = torch.zeros(len(writers), length, dtype=torch.int64), []
+    codes_BL, logits, extremes = image.codes_N.new_zeros(len(writers), length), [], []
+    places = torch.split(copy_to_device(torch.from_numpy(order_L), codes_BL.device), counts)
     run_pass = _prepare_guided_scale(session, writers, schedule, scale, sampling)
     for number, cells in enumerate(passes):
         known_BL = codes_BL
-        if number:  # Condition on the codes after the request's constraints, not on the raw samples.
+        # Condition on the codes after the request's constraints, not on the raw samples.
+        if number and not codes_BL.is_cuda:
             known_BL = torch.stack([w.constrain_codes(one) for w, one in zip(writers, codes_BL, strict=True)])
         states = run_pass(cells, known_BL)
-        uniforms_BP = copy_to_device(uniforms_BL[:, cells], session.device)
-        drawn = draw_scale(session.model, states, uniforms_BP, temperature, sampling, is_scored)
-        codes_BL[:, cells] = _copy_ids_to_cpu(drawn.codes_BL, drawn.finite, f"at scale {scale}")
+        drawn = draw_scale(session.model, states, uniforms[number], temperature, sampling, is_scored)
+        codes_BP = drawn.codes_BL
+        if not codes_BL.is_cuda:
+            codes_BP = _copy_ids_to_cpu(codes_BP, _are_finite(drawn.extremes), f"at scale {scale}")
+        codes_BL[:, places[number]] = codes_BP
+        extremes += drawn.extremes
         logits += [] if drawn.logits_BLV is None else [drawn.logits_BLV]
     if len(logits) <= 1:
-        return codes_BL, logits[0] if logits else None
-    order_L = copy_to_device(torch.from_numpy(np.argsort(np.concatenate(passes))), session.device)
-    return codes_BL, torch.cat(logits, dim=1)[:, order_L]
+        return Drawn(codes_BL, extremes, logits[0] if logits else None)
+    by_cell_L = copy_to_device(torch.from_numpy(np.argsort(order_L)), session.device)
+    return Drawn(codes_BL, extremes, torch.cat(logits, dim=1)[:, by_cell_L])
 
 
 def _cache_scale(
-    session: Session, writers: Sequence[Writer], codes_BL: Tensor, sampling: SamplingOptions
+    session: Session, coarse: Session, writers: Sequence[Writer], codes_BL: Tensor, sampling: SamplingOptions
 ) -> None:
     """Add a scale that the adapter has sampled to the cache of the unadapted model, unless nothing reads it.
 
-    One masked call for all passes would be faster, but would round differently and so change the images.
+    A GPU adds all of the adapter's scales in one masked call, after the last of them. On a CPU, that would
+    round differently, and so change the images of existing seeds.
     """
     image, config = writers[0].image, session.model.config
     assert image is not None
     if all(writer.scales <= config.prefix_scales and not writer.request.until_end for writer in writers):
+        return
+    if session.device.type == "cuda":
+        if image.scale == min(config.prefix_scales, len(image.schedule.grids)):
+            session.catch_up(coarse)
         return
     run_pass = _prepare_guided_scale(session, writers, image.schedule, image.scale, sampling)
     known_BL = torch.stack([w.constrain_codes(one) for w, one in zip(writers, codes_BL, strict=True)])
@@ -466,9 +486,12 @@ def _prepare_guided_scale(
     prepared = session.prepare_scale(rows, codes_RN, schedule, scale, torch.stack(sums) if sums else None)
     documents = [number for _, number, _ in fed]
     weights = [ahead[writer.reads_images][0].get(branch, 0.0) for branch, _, writer in fed]
+    owners_R: slice | Tensor = slice(None)
+    if documents != list(range(len(writers))):
+        owners_R = copy_to_device(torch.tensor(documents), codes_RN.device)
 
     def run_pass(cells: Indices, codes_BL: Tensor) -> GuidedStates:
-        return GuidedStates(session.append_pass(prepared, cells, codes_BL[documents]), documents, weights)
+        return GuidedStates(session.append_pass(prepared, cells, codes_BL[owners_R]), documents, weights)
 
     return run_pass
 
@@ -477,13 +500,18 @@ def _add_last_scale(session: Session, images: Sequence[UnfinishedImage]) -> None
     """Add the last generated scale to each image's running sum of features, once for all its rows."""
     codes_BN = copy_to_device(torch.stack([image.codes_N for image in images]), session.device)
     added_BCHW = session.model.visual.contribution(codes_BN, images[0].schedule, images[0].scale - 1)
-    for image, added_CHW in zip(images, added_BCHW, strict=True):
-        image.sum_CHW = added_CHW if image.sum_CHW is None else image.sum_CHW + added_CHW
+    sums = [image.sum_CHW for image in images if image.sum_CHW is not None]
+    for image, sum_CHW in zip(images, torch.stack(sums) + added_BCHW if sums else added_BCHW, strict=True):
+        image.sum_CHW = sum_CHW
 
 
 def _all_finite(logits: Tensor) -> Tensor:
     """Return a scalar tensor that says whether all logits are finite, checking only their extremes."""
-    return torch.stack(logits.aminmax()).isfinite().all()
+    return _are_finite(list(logits.aminmax()))
+
+
+def _are_finite(scalars: list[Tensor]) -> Tensor:
+    return torch.stack(scalars).isfinite().all()
 
 
 def _copy_ids_to_cpu(drawn_BL: Tensor, finite: Tensor, where: str) -> Tensor:
@@ -493,5 +521,5 @@ def _copy_ids_to_cpu(drawn_BL: Tensor, finite: Tensor, where: str) -> Tensor:
     """
     drawn_BL = drawn_BL.where(finite, -1).cpu()
     if drawn_BL.min() < 0:
-        raise FloatingPointError(f"the model's logits are not finite {where}; has training diverged?")
+        raise report_divergence(where)
     return drawn_BL

@@ -50,10 +50,11 @@ class GuidedStates:
 
 @dataclass(frozen=True)
 class Drawn:
-    """The result of sampling a scale: its codes, a flag for finite logits, and optionally the logits."""
+    """The result of sampling a scale: its codes, the extremes of its logits, and optionally the logits."""
 
     codes_BL: Tensor
-    finite: Tensor
+    extremes: list[Tensor]
+    """The smallest and the largest logit of each chunk. All logits are finite if these scalars are."""
     logits_BLV: Tensor | None
 
 
@@ -85,15 +86,23 @@ def draw_scale(
         extremes += mixed_BCV.aminmax()
         if keeps_logits:
             kept.append(mixed_BCV)
-    finite = torch.stack(extremes).isfinite().all()
-    return Drawn(torch.cat(codes, dim=1), finite, torch.cat(kept, dim=1) if kept else None)
+    return Drawn(_join_chunks(codes), extremes, _join_chunks(kept) if kept else None)
+
+
+def _join_chunks(chunks: list[Tensor]) -> Tensor:
+    return chunks[0] if len(chunks) == 1 else torch.cat(chunks, dim=1)
 
 
 def _apply_guidance(x_RCX: Tensor, runs: Sequence[_Run], documents: int) -> Tensor:
     """Apply guidance by summing each document's rows with their weights, in fp32: [B, C, X]."""
+    if [weight for *_, weight in runs] == [1] and len(x_RCX) == documents:  # There is no guidance.
+        return x_RCX.float()
     mixed_BCX = x_RCX.new_zeros(documents, *x_RCX.shape[1:], dtype=torch.float32)
     for rows, owners, weight in runs:
-        mixed_BCX[owners].add_(x_RCX[rows].float() * weight)
+        if x_RCX.is_cuda:  # This is one kernel instead of three, but rounds differently.
+            mixed_BCX[owners].add_(x_RCX[rows], alpha=weight)
+        else:
+            mixed_BCX[owners].add_(x_RCX[rows].float() * weight)
     return mixed_BCX
 
 

@@ -7,20 +7,22 @@ rows' lengths from a tensor. Rows of any length then share a kernel, and no shap
 lengths, as a CUDA graph requires.
 
 Shapes: R rows of the cache, B rows of a step, Q new positions of a row, T = B * Q, S positions so far, L
-layers, H heads, G key and value heads, D width of a head.
+layers, H heads, G key and value heads, D width of a head, P positions that a prefill stores.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from itertools import groupby
 
+import numpy as np
 import torch
 from torch import Tensor
 
 from nextscale.model.portable_ops import copy_to_device
 from nextscale.model.transformer.attention import Attend, dot_product_attention
 from nextscale.model.transformer.config import TransformerConfig
+from nextscale.model.transformer.passes import Indices
 
 WINDOW = 256
 """The multiple to which the cached keys' length is padded on a GPU, so that sequences can share a kernel.
@@ -55,16 +57,37 @@ class KeyValueCache:
         self._keys_LRSGD[layer, row, : len(keys_SGD)] = keys_SGD
         self._values_LRSGD[layer, row, : len(keys_SGD)] = values_SGD
 
-    def extend(self, rows: Sequence[int], count: int) -> Attend:
+    def prepare_fill(self, spans: dict[int, tuple[int, int]]) -> Callable[[int, Tensor, Tensor], None]:
+        """Return a function that does what `fill` does for several rows at once.
+
+        The function takes a layer, and the keys and values [T, G, D] of a pack. `spans` maps each row to the
+        start and the stop of its document in that pack.
+        """
+        lengths = [stop - start for start, stop in spans.values()]
+        for row, length in zip(spans, lengths, strict=True):
+            self.lengths[row] = length
+        places = np.concatenate([np.arange(length) for length in lengths])
+        starts = np.repeat([start for start, _ in spans.values()], lengths)
+        indices = torch.from_numpy(np.stack([np.repeat(list(spans), lengths), places, starts + places]))
+        rows_P, places_P, sources_P = copy_to_device(indices, self._keys_LRSGD.device)
+
+        def fill(layer: int, keys_TGD: Tensor, values_TGD: Tensor) -> None:
+            self._keys_LRSGD[layer][rows_P, places_P] = keys_TGD[sources_P]
+            self._values_LRSGD[layer][rows_P, places_P] = values_TGD[sources_P]
+
+        return fill
+
+    def extend(self, rows: Sequence[int], count: int, visible_Q: Indices | None = None) -> Attend:
         """Reserve `count` new positions in each row, and return the attention function for them.
 
         That function stores the new keys and values, and lets the new positions attend to their whole row.
+        On a GPU, `visible_Q` can limit how many of the new positions each of them attends to.
         """
         before = [self.lengths[row] for row in rows]
         for row in rows:
             self.lengths[row] += count
-        if self._has_windows and count <= WINDOW:
-            return self._build_windowed_attention(rows, before, count)
+        if visible_Q is not None or (self._has_windows and count <= WINDOW):
+            return self._build_windowed_attention(rows, before, count, visible_Q)
         return self._build_sliced_attention(rows, before, count)
 
     def _build_sliced_attention(self, rows: Sequence[int], before: Sequence[int], count: int) -> Attend:
@@ -83,26 +106,37 @@ class KeyValueCache:
 
         return attend
 
-    def _build_windowed_attention(self, rows: Sequence[int], before: Sequence[int], count: int) -> Attend:
+    def _build_windowed_attention(
+        self, rows: Sequence[int], before: Sequence[int], count: int, visible_Q: Indices | None
+    ) -> Attend:
         runs, window = list(_runs(rows, [0] * len(rows))), _round_up_to_window(max(before) + count)
         device = self._keys_LRSGD.device
-        rows_B1, before_B1 = copy_to_device(torch.tensor([list(rows), before])[..., None], device)
-        places_BQ = before_B1 + torch.arange(count, device=device)
+        rows_B1, before_B1 = np.array([rows, before])[..., None]
+        ends = before_B1 + (count if visible_Q is None else visible_Q)
+        indices = np.stack(np.broadcast_arrays(rows_B1, before_B1 + np.arange(count), ends))
+        rows_BQ, places_BQ, ends_BQ = copy_to_device(torch.from_numpy(indices), device)
         # Build an additive mask once. torch would convert a boolean mask again in every layer.
-        is_padding_B11S = (torch.arange(window, device=device) >= before_B1 + count)[:, None, None]
-        mask_B11S = self._keys_LRSGD.new_zeros(is_padding_B11S.shape).masked_fill(is_padding_B11S, -torch.inf)
+        # Its axis Q has a length of 1 if all new positions of a row see the same keys.
+        is_hidden_B1QS = torch.arange(window, device=device) >= ends_BQ[:, None, : ends.shape[1], None]
+        mask_B1QS = self._keys_LRSGD.new_zeros(is_hidden_B1QS.shape).masked_fill_(is_hidden_B1QS, -torch.inf)
 
         def attend(layer: int, queries: Tensor, keys: Tensor, values: Tensor, /) -> Tensor:
             q_BQHD, k_BQGD, v_BQGD = (x.view(-1, count, *x.shape[1:]) for x in (queries, keys, values))
             keys_RSGD, values_RSGD = self._keys_LRSGD[layer], self._values_LRSGD[layer]
-            keys_RSGD[rows_B1, places_BQ], values_RSGD[rows_B1, places_BQ] = k_BQGD, v_BQGD
+            keys_RSGD[rows_BQ, places_BQ], values_RSGD[rows_BQ, places_BQ] = k_BQGD, v_BQGD
             mixed = []
             for own, run in runs:
                 keys_BSGD, values_BSGD = keys_RSGD[run, :window], values_RSGD[run, :window]
-                mixed.append(dot_product_attention(q_BQHD[own], keys_BSGD, values_BSGD, mask_B11S[own]))
+                mixed.append(dot_product_attention(q_BQHD[own], keys_BSGD, values_BSGD, mask_B1QS[own]))
             return _join_runs(mixed)
 
         return attend
+
+
+def count_cache_bytes(config: TransformerConfig, capacity: int, dtype: torch.dtype) -> int:
+    """Return the bytes that one row of up to `capacity` positions takes in the cache on a GPU."""
+    position = 2 * config.layers * config.kv_heads * config.head_width
+    return position * _round_up_to_window(capacity) * dtype.itemsize
 
 
 def _runs(rows: Sequence[int], lengths: Sequence[int]) -> Iterator[tuple[slice, slice]]:

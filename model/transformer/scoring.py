@@ -17,6 +17,7 @@ import numpy.typing as npt
 import torch
 from torch import Tensor
 
+from nextscale.model.portable_ops import copy_to_device
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.transformer.layout import ImagePart, Part, pack, position_count, with_begin
 from nextscale.model.transformer.model import NextScaleTransformer
@@ -71,14 +72,19 @@ def code_log_probabilities(
                 weights_RP.append(weight_K.repeat_interleave(lengths))
                 owners.append(number)
     used = sum(position_count(parts, model.config.context_mode) for parts in documents)
-    batch = pack(documents, model.config, -(-used // multiple) * multiple).to(model.visual_head.weight.device)
-    hidden_RPE = model.hidden(batch)[batch.scale_T > 0].view(len(documents), -1, model.config.hidden)
+    batch, device = (
+        pack(documents, model.config, -(-used // multiple) * multiple),
+        model.visual_head.weight.device,
+    )
+    # Indexing with the mask itself would make the CPU wait for a GPU.
+    places = copy_to_device((batch.scale_T > 0).nonzero()[:, 0], device)
+    hidden_RPE = model.hidden(batch.to(device))[places].view(len(documents), -1, model.config.hidden)
     logits_RPV: Tensor = model.visual_head(hidden_RPE)[..., : model.config.codebook_size].float()
-    weighted_RPV = logits_RPV * torch.stack(weights_RP)[..., None].to(logits_RPV.device)
+    weighted_RPV = logits_RPV * copy_to_device(torch.stack(weights_RP)[..., None], device)
     mixed_BPV = logits_RPV.new_zeros(len(contexts), *logits_RPV.shape[1:])
-    mixed_BPV = mixed_BPV.index_add(0, torch.tensor(owners, device=mixed_BPV.device), weighted_RPV)
+    mixed_BPV = mixed_BPV.index_add(0, copy_to_device(torch.tensor(owners), device), weighted_RPV)
     temperature_K = torch.tensor(
         [sampling.temperature_at(scale_progress(scale, total)) for scale in range(1, scored + 1)]
     )
-    temperature_P1 = temperature_K.repeat_interleave(lengths)[:, None].to(mixed_BPV.device)
+    temperature_P1 = copy_to_device(temperature_K.repeat_interleave(lengths)[:, None], device)
     return (mixed_BPV / temperature_P1).log_softmax(-1)

@@ -124,6 +124,8 @@ class UnfinishedImage:
 
     It is kept only if the model predicts each scale from that sum (`input_features` is `accumulated`).
     """
+    finite: list[Tensor] = field(default_factory=list)
+    """For each scale so far, a scalar that says whether its logits were finite, if the codes are on a GPU."""
 
 
 @dataclass
@@ -146,6 +148,8 @@ class Writer:
     finished: bool = False
     skipped_scales: int = 0
     """The number of finest scales that are not generated for this document's image."""
+    codes_device: str | torch.device = "cpu"
+    """The device that holds the codes of the unfinished image."""
 
     def __post_init__(self) -> None:
         self.generator = torch.Generator().manual_seed(self.request.seed)
@@ -210,7 +214,9 @@ class Writer:
         """Store the text generated so far as a finished part, and start a new image."""
         assert self.request.schedule is not None
         self._keep_text()
-        self.image = UnfinishedImage(self.request.schedule, torch.empty(0, dtype=torch.int64))
+        self.image = UnfinishedImage(
+            self.request.schedule, torch.empty(0, dtype=torch.int64, device=self.codes_device)
+        )
 
     @property
     def codes(self) -> Tensor:
@@ -256,9 +262,13 @@ class Writer:
             schedule, scales = self.image.schedule, self.scales if self.skipped_scales else None
             codes = np.pad(self.codes.numpy(), (0, schedule.tokens - len(self.codes)))
             scores = torch.cat(scored).cpu().numpy() if scored else None
-            self.parts.append(ImagePart(schedule, codes, codes, scales=scales, log_probabilities=scores))
-            self.image = None
-            self.finished = not self.request.until_end
+            self.end_image(ImagePart(schedule, codes, codes, scales=scales, log_probabilities=scores))
+
+    def end_image(self, part: ImagePart) -> None:
+        """Store the finished image, which ends the document unless the request has `until_end`."""
+        self.parts.append(part)
+        self.image = None
+        self.finished = not self.request.until_end
 
     def take_id(self, token: int, ends: Container[int | None], boi: int) -> bool:
         """Handle a sampled token: begin an image for `boi`, end the text for any of `ends`, or append it.
