@@ -42,11 +42,14 @@ def job_device(spec: JobSpec[Any]) -> str | None:
     return "cpu" if spec.resources.gpus == 0 and spec.inference.device else None
 
 
-def choose_dtype(name: str | torch.dtype | None, device: torch.device) -> torch.dtype:
-    """Return the named dtype for the transformer. The default is bf16 on a GPU that supports it, else fp32.
+def choose_dtype(
+    name: str | torch.dtype | None, device: torch.device, inference: Inference | None = None
+) -> torch.dtype:
+    """Return the named dtype for the transformer, or else the fastest dtype of the device.
 
-    GPUs multiply bf16 matrices ten times faster, with half the memory. fp16 is never the default, because it
-    may overflow.
+    That is bf16 on a GPU that supports it, fp16 on an older GPU with tensor cores, and otherwise fp32. A
+    caller that takes fp16 by default must handle overflows with `overflow.py`. If the recipe's section
+    `inference` has `precision: fp32`, the default is fp32 on every device.
 
     Raises:
         UserError: the name is not a supported dtype, or the GPU does not support that dtype.
@@ -54,11 +57,14 @@ def choose_dtype(name: str | torch.dtype | None, device: torch.device) -> torch.
     # Before Ampere, torch emulates bf16, but its attention then materialises the full score matrix.
     lacks_bf16 = device.type == "cuda" and compute_dtype(device) != torch.bfloat16
     if name is None:
-        if lacks_bf16:
+        if inference and inference.precision == "fp32":
+            return torch.float32
+        fastest = compute_dtype(device, allow_fp16=True)
+        if lacks_bf16 and fastest == torch.float32:
             warn(
                 Notice("this GPU has no bfloat16, so the model uses float32; dtype float16 halves its memory")
             )
-        return torch.bfloat16 if device.type == "cuda" and not lacks_bf16 else torch.float32
+        return fastest
     if (dtype := _DTYPES.get(str(name).removeprefix("torch."))) is None:
         raise UserError(f"cannot be {name!r}", "dtype", f"Use one of {', '.join(_DTYPES)}")
     if dtype == torch.bfloat16 and lacks_bf16:

@@ -9,10 +9,10 @@ from __future__ import annotations
 import hashlib
 import math
 from collections import Counter
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, Self, TypeVar
 
 import numpy as np
 import numpy.typing as npt
@@ -21,6 +21,7 @@ from PIL import Image
 
 from nextscale.infra.config.inference import Inference
 from nextscale.infra.errors import UserError
+from nextscale.infra.notices import Notice, warn
 from nextscale.jobs.common.formats.sequences import LINE_BREAK
 from nextscale.jobs.common.media.images import fit_to
 from nextscale.jobs.common.media.tensors import to_images, to_tensor
@@ -34,6 +35,12 @@ from nextscale.jobs.common.models.load import (
 )
 from nextscale.jobs.common.runtime.batch_runner import ON_CPU, PIXELS_AT_ONCE, Runner
 from nextscale.jobs.evaluate.settings import Sampling
+from nextscale.jobs.generate.batch_size import (
+    PROMPT_POSITIONS,
+    choose_gpu_batch,
+    count_branches,
+    count_free_bytes,
+)
 from nextscale.jobs.generate.device import (
     choose_device,
     choose_dtype,
@@ -41,7 +48,12 @@ from nextscale.jobs.generate.device import (
     memory_advice,
     tokenizer_dtype,
 )
-from nextscale.jobs.generate.out_of_memory import generate_within_memory, in_batches, within_memory
+from nextscale.jobs.generate.out_of_memory import (
+    SmallerBatches,
+    generate_within_memory,
+    in_batches,
+    within_memory,
+)
 from nextscale.jobs.generate.output_files import (
     Generation,
     Mode,
@@ -50,19 +62,24 @@ from nextscale.jobs.generate.output_files import (
     images,
     with_pictures,
 )
+from nextscale.jobs.generate.overflow import OVERFLOW_NOTICE, has_infinite_weights, is_fp16, retry_in_fp32
 from nextscale.jobs.tokenize.diffusion.settings import Denoising, Refiner
 from nextscale.jobs.tokenize.tokenizer.settings import Level
+from nextscale.model.portable_ops import copy_to_device
 from nextscale.model.scales import ScaleSchedule, nearest
 from nextscale.model.text import Markers, TextTokenizer
 from nextscale.model.tokenizer import ImageTokenizer
+from nextscale.model.transformer.device_codes import ImageOnDevice
 from nextscale.model.transformer.generate import Progress
-from nextscale.model.transformer.layout import ImagePart, Part, TextPart
+from nextscale.model.transformer.layout import ImagePart, Part, TextPart, position_count
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.sampling import SamplingOptions, TextSampling
-from nextscale.model.transformer.writer import Request
+from nextscale.model.transformer.writer import Request, has_images
 
 if TYPE_CHECKING:
     from nextscale.jobs.tokenize.diffusion.decoder import DiffusionDecoder
+
+R = TypeVar("R")
 
 _REFINE_MEMORY_ADVICE = "Leave out `refine`, or free memory and run again"
 
@@ -108,6 +125,10 @@ class Generator:
     """The runner that has prepared the image tokenizer."""
     small_decoder: torch.nn.Module | None = None
     """A fast approximation that replaces the tokenizer's decoder, for rollouts and previews."""
+    may_use_fp32: bool = False
+    """Whether a transformer that overflows in float16 is converted to float32, instead of failing."""
+    smaller_batches: SmallerBatches = field(default_factory=dict, compare=False, repr=False)
+    """The batch sizes after a GPU has run out of memory. Copies of this generator share them."""
 
     @classmethod
     def load(
@@ -129,20 +150,25 @@ class Generator:
                 used.
             show_scales: whether to return the intermediate image after every scale.
             device: the device to load onto. The default is a GPU if there is one.
-            dtype: the transformer's dtype. The default is bfloat16 on a GPU that supports it, else float32.
-                Guidance and sampling always use fp32.
-            inference: the recipe's section `inference`, which says how a CPU runs the image tokenizer.
+            dtype: the transformer's dtype. The default is that of `choose_dtype`, and changes from float16
+                to float32 if the model overflows. Guidance and sampling always use fp32.
+            inference: the recipe's section `inference`, which says how a CPU runs the image tokenizer, and
+                may ask for fp32 on a GPU.
 
         Raises:
             UserError: a folder holds no readable model, the vocabularies differ, or the device is missing or
                 has too little memory.
         """
         device, schedules = choose_device(device), level.schedules()
-        dtype = choose_dtype(dtype, device)
+        may_use_fp32, dtype = dtype is None, choose_dtype(dtype, device, inference)
         runner = choose_runner(device, dtype, inference)
 
         def load() -> tuple[NextScaleTransformer, ImageTokenizer]:
             transformer = load_transformer(checkpoint, device, dtype)
+            if may_use_fp32 and is_fp16(transformer) and has_infinite_weights(transformer):
+                warn(Notice(OVERFLOW_NOTICE))
+                del transformer
+                transformer = load_transformer(checkpoint, device, torch.float32)
             loaded = load_tokenizer(tokenizer, device, tokenizer_dtype(dtype, device))
             return transformer, runner.prepare_tokenizer(loaded)
 
@@ -154,7 +180,15 @@ class Generator:
         require_match(checkpoint, transformer.config, text, image_tokenizer.config.codebook_size, math.inf)
         schedule = nearest(schedules, *aspect)
         return cls(
-            transformer, image_tokenizer, text, schedules, schedule, checkpoint, show_scales, runner=runner
+            transformer,
+            image_tokenizer,
+            text,
+            schedules,
+            schedule,
+            checkpoint,
+            show_scales,
+            runner=runner,
+            may_use_fp32=may_use_fp32,
         )
 
     @property
@@ -205,24 +239,94 @@ class Generator:
         caption = "" if ask.images or ask.mode == "interleaved" else ask.prompt
         return self.complete(requests, sampling, caption, progress)
 
+    def choose_batch(self, sampling: Sampling, requests: Sequence[Request] = ()) -> int | None:
+        """Return how many images fit into a GPU's free memory at once, or None on another device.
+
+        Without `requests`, the images are assumed to have short prompts and no input images.
+        """
+        weight, config = self.transformer.lm_head.weight, self.transformer.config
+        if not weight.is_cuda:
+            return None
+        schedules = [one.schedule for one in requests if one.schedule]
+        schedule = max(schedules, key=lambda one: one.tokens, default=self.schedule)
+        lengths = (
+            position_count(one.context, config.context_mode)
+            + one.most_tokens
+            + max(0, one.images - 1) * schedule.tokens * (1 + config.read_again)
+            for one in requests
+        )
+        reads_images = any(has_images(one.context) or one.images > 1 for one in requests)
+        return choose_gpu_batch(
+            count_free_bytes(weight.device),
+            config,
+            weight.dtype,
+            schedule,
+            count_branches(of_images(sampling), schedule, reads_images),
+            max(lengths, default=PROMPT_POSITIONS),
+            max((one.scored_scales for one in requests), default=0),
+        )
+
+    def guard_overflow(self, work: Callable[[], R], model: NextScaleTransformer | None = None) -> R:
+        """Call `work`, and again in float32 if it overflows in a float16 that the user has not asked for.
+
+        `model` is the transformer that `work` uses, if that is not this generator's.
+        """
+        return retry_in_fp32(model or self.transformer, work) if self.may_use_fp32 else work()
+
+    def sample_tokens(
+        self,
+        requests: Sequence[Request],
+        sampling: Sampling,
+        progress: Progress | None = None,
+        at_once: int | None = None,
+    ) -> list[tuple[Part, ...]]:
+        """Run the transformer on the requests, `at_once` or all at a time, and return the undecoded results.
+
+        Raises:
+            ValueError: a request is invalid.
+            FloatingPointError: the model's logits are not finite.
+        """
+        how = of_images(sampling), self.of_texts(sampling), progress, at_once, self.smaller_batches
+        return self.guard_overflow(partial(generate_within_memory, self.transformer, requests, *how))
+
+    def complete_each(self, requests: Sequence[Request], sampling: Sampling) -> list[Written]:
+        """Do what `complete` does for requests with any schedules, and without a caption.
+
+        A CPU handles one request at a time. A GPU takes as many requests of one schedule as fit.
+        """
+        batches: dict[object, list[int]] = {}
+        for number, request in enumerate(requests):
+            key = request.schedule if self.transformer.lm_head.weight.is_cuda else number
+            batches.setdefault(key, []).append(number)
+        written: dict[int, Written] = {}
+        for numbers in batches.values():
+            batch = [requests[number] for number in numbers]
+            generator = replace(self, schedule=batch[0].schedule or self.schedule)
+            found = generator.complete(batch, sampling, "", at_once=self.choose_batch(sampling, batch))
+            written |= zip(numbers, found, strict=True)
+        return [written[number] for number in range(len(requests))]
+
     def complete(
-        self, requests: Sequence[Request], sampling: Sampling, caption: str, progress: Progress | None = None
+        self,
+        requests: Sequence[Request],
+        sampling: Sampling,
+        caption: str,
+        progress: Progress | None = None,
+        at_once: int | None = None,
     ) -> list[Written]:
         """Run the transformer on the requests, and decode each result to text and images.
 
         Args:
             caption: the text that conditions the diffusion decoder, if there is one.
+            at_once: the maximum number of requests in a batch, such as the result of `choose_batch`.
 
         Raises:
             UserError: a request is invalid, such as a prompt that is too long, or the model has diverged.
         """
-        text = self.of_texts(sampling)
         try:
-            documents = generate_within_memory(
-                self.transformer, requests, of_images(sampling), text, progress
-            )
+            documents = self.sample_tokens(requests, sampling, progress, at_once)
         except FloatingPointError as error:
-            if self.transformer.lm_head.weight.dtype == torch.float16:
+            if is_fp16(self.transformer):
                 raise UserError("the model overflows in float16", "dtype", "Use float32") from error
             raise UserError(str(error), self.where, "Train it again with a lower learning_rate") from error
         except ValueError as error:
@@ -361,7 +465,8 @@ class Generator:
                 images, or follow them if `show_scales` is set.
         """
         made = [part for parts in documents for part in parts if isinstance(part, ImagePart)]
-        codes = [part.targets for part in made]
+        on_device = (part.codes_N if isinstance(part, ImageOnDevice) else None for part in made)
+        codes = [part.targets if own is None else own for part, own in zip(made, on_device, strict=True)]
         last = min((part.scales for part in made if part.scales), default=len(self.schedule.grids))
         shown = range(1, last + 1) if self.show_scales else [] if refined else [last]
         columns = [self.pictures(codes, scales) for scales in shown]
@@ -386,26 +491,35 @@ class Generator:
         return self.text.decode(list(map(int, ids))).removeprefix(space)
 
     @explain_not_finite()
-    def pictures(self, codes: Sequence[npt.NDArray[Any]], scales: int) -> list[Image.Image]:
+    def pictures(self, codes: Sequence[npt.NDArray[Any] | torch.Tensor], scales: int) -> list[Image.Image]:
         """Decode each array of codes [N] to an image, using only the first `scales` scales.
 
-        The codes of the finer scales may be missing from the arrays.
+        The codes of the finer scales may be missing from an array, but not from a tensor.
         """
         pixels = self.schedule.width * self.schedule.height
-        whole = [np.pad(codes_N, (0, self.schedule.tokens - len(codes_N))) for codes_N in codes]
+        whole = [
+            one
+            if isinstance(one, torch.Tensor)
+            else torch.from_numpy(np.pad(one, (0, self.schedule.tokens - len(one))).astype(np.int64))
+            for one in codes
+        ]
+        if len({one.device for one in whole}) > 1:
+            whole = [copy_to_device(one, self._device) for one in whole]
 
-        def decode(batch: Sequence[npt.NDArray[Any]]) -> list[Image.Image]:
-            codes_BN = torch.from_numpy(np.stack(batch).astype(np.int64)).to(self._device)
+        def decode(batch: Sequence[torch.Tensor]) -> list[Image.Image]:
+            codes_BN = copy_to_device(torch.stack(list(batch)), self._device)
             return to_images(self.tokenizer.decode(codes_BN, self.schedule, scales, self.small_decoder))
 
-        def decode_each(batch: Sequence[npt.NDArray[Any]]) -> list[Image.Image]:
+        def decode_each(batch: Sequence[torch.Tensor]) -> list[Image.Image]:
             return list(self.runner.map_images(lambda codes_N: decode([codes_N])[0], batch, pixels))
 
         # A small tokenizer of our own is faster in batches, and a single image is faster on all threads.
         is_published = self.tokenizer.config.autoencoder and self.small_decoder is None
         decodes_separately = self.runner.uses_fast_kernels and is_published and len(codes) > 1
         work, at_once = decode_each if decodes_separately else decode, max(1, PIXELS_AT_ONCE // pixels)
-        return in_batches(work, whole, at_once, "decode an image", self._device)
+        return in_batches(
+            work, whole, at_once, "decode an image", self._device, smaller=self.smaller_batches, kind=pixels
+        )
 
 
 def of_images(sampling: Sampling) -> SamplingOptions:

@@ -5,7 +5,7 @@ A batch that does not fit is halved and retried. Work that cannot be made smalle
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from functools import partial
 from typing import TypeVar
 
@@ -14,6 +14,7 @@ import torch
 from nextscale.infra.hardware.out_of_memory import OutOfMemoryError, is_out_of_memory
 from nextscale.infra.notices import Notice, warn
 from nextscale.model.transformer.generate import Progress, generate
+from nextscale.model.transformer.kv_cache import WINDOW
 from nextscale.model.transformer.layout import Part
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.sampling import SamplingOptions, TextSampling
@@ -24,6 +25,9 @@ R = TypeVar("R")
 
 _SMALLER_IMAGE = "Set a smaller `level`, or free memory and run again"
 _SMALLER_SAMPLE = "Set `skipped_scales` or a smaller `level`, give less input, or free memory and run again"
+
+SmallerBatches = dict[Hashable, int]
+"""The batch sizes to which a GPU has had to fall back, by kind of work, so that it fails only once."""
 
 
 def within_memory(work: Callable[[], T], what: str, device: torch.device, fix: str = _SMALLER_IMAGE) -> T:
@@ -50,22 +54,29 @@ def in_batches(
     what: str,
     device: torch.device,
     fix: str = _SMALLER_IMAGE,
+    smaller: SmallerBatches | None = None,
+    kind: Hashable = None,
 ) -> list[R]:
     """Apply `work` to the items in batches of `size`, and return one result per item.
 
-    The batch size is halved whenever memory runs out, which changes the results only by rounding.
+    The batch size is halved whenever memory runs out, which changes the results only by rounding. On a GPU,
+    `smaller` keeps the halved size for later calls with the same `what` and `kind`.
 
     Raises:
         OutOfMemoryError: a single item does not fit in memory.
     """
     results: list[R] = []
+    sizes = smaller if smaller is not None and device.type == "cuda" else {}
+    size = min(size, sizes.get((what, kind), size))
     while batch := items[len(results) : len(results) + size]:
         try:
             results += within_memory(partial(work, batch), what, device, fix)
         except OutOfMemoryError:
             if len(batch) == 1:
                 raise
-            size = (len(batch) + 1) // 2
+            size = sizes[what, kind] = (len(batch) + 1) // 2
+            if device.type == "cuda":
+                torch.cuda.empty_cache()
             warn(Notice(f"{len(batch)} samples do not fit in memory together; trying {size} at a time"))
     return results
 
@@ -76,8 +87,16 @@ def generate_within_memory(
     sampling: SamplingOptions,
     text: TextSampling | None = None,
     progress: Progress | None = None,
+    at_once: int | None = None,
+    smaller: SmallerBatches | None = None,
 ) -> list[tuple[Part, ...]]:
-    """Generate a document for each request with the transformer, halving the batch if memory runs out."""
+    """Generate a document for each request with the transformer, halving the batch if memory runs out.
+
+    The first batch has `at_once` requests, or all of them. `in_batches` describes `smaller`.
+    """
     work = partial(generate, model, sampling=sampling, text=text, progress=progress)
     device = model.lm_head.weight.device
-    return in_batches(work, requests, len(requests), "generate one sample", device, _SMALLER_SAMPLE)
+    # A batch that long documents have made smaller must not slow down short ones.
+    length = max((one.capacity(model.config) for one in requests), default=0) // WINDOW
+    size = at_once or len(requests)
+    return in_batches(work, requests, size, "generate one sample", device, _SMALLER_SAMPLE, smaller, length)

@@ -301,9 +301,11 @@ class ImageTokenizer(nn.Module):
             load_networks(tokenizer, name, device, dtype)
             allocate(tokenizer, device)
             tokenizer.code_use.zero_()
-        # Finding the extremes is much faster than checking each value.
-        extremes = {name: torch.stack(value.aminmax()) for name, value in tokenizer.state_dict().items()}
-        if broken := [name for name, values_2 in extremes.items() if not values_2.isfinite().all()]:
+        # Finding the extremes is much faster than checking each value. Stacking them makes one wait for a GPU.
+        extremes = {name: value.aminmax() for name, value in tokenizer.state_dict().items()}
+        is_finite = torch.stack([one for pair in extremes.values() for one in pair]).view(-1, 2).isfinite()
+        if not is_finite.all():
+            broken = [name for name, pair in zip(extremes, is_finite.tolist(), strict=True) if not all(pair)]
             raise ValueError(f"{path / WEIGHTS_FILE}: {broken[0]} contains NaN or infinite values")
         return tokenizer.eval()
 

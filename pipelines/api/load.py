@@ -34,7 +34,8 @@ def load(
         step: the checkpoint to load, which also works while the stage trains. Give a step; several steps to
             average, as in `"400+500"`; or `"best"` for the lowest held-out loss.
         device: the torch device, such as `cpu`, `cuda:1` or `mps`. Default: a CUDA GPU if there is one.
-        dtype: `bfloat16`, `float16` or `float32`. Default: bfloat16 on a GPU that supports it, else float32.
+        dtype: `bfloat16`, `float16` or `float32`. Default: bfloat16 on a GPU that supports it, float16 on a
+            T4 or V100 unless the model overflows, else float32.
 
     Raises:
         UserError: there is no such model or device, the model's files are damaged, or it does not fit the

@@ -87,13 +87,13 @@ def test_documents_are_written_as_on_the_cpu(changes: dict[str, Any]) -> None:
         assert write(on_gpu(model), [PICTURE, STORY]) == expected
 
 
-def waits_beyond_steps(request: Request) -> int:
+def waits_beyond_steps(request: Request, **more: Any) -> int:
     """How often the CPU waits for the GPU, beyond once for each scale and each text id."""
     steps: list[str] = []
     with pretend_cuda() as waits:
         model = on_gpu(make_model())
         waits.clear()
-        write(model, [request], progress=lambda _done, _most, unit: steps.append(unit))
+        write(model, [request], progress=lambda _done, _most, unit: steps.append(unit), **more)
     assert len(steps) >= 4
     return waits.total() - len(steps)
 
@@ -103,7 +103,8 @@ def waits_beyond_steps(request: Request) -> int:
 def test_the_cpu_waits_once_for_a_scale_or_a_text_id(
     request_: Request, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    assert waits_beyond_steps(request_) <= 0
+    watched = {"watch": lambda _: None}  # A watcher needs the codes of every scale.
+    assert waits_beyond_steps(request_) < waits_beyond_steps(request_, **watched) <= 0
     receive = generation._copy_ids_to_cpu
 
     def curious(drawn: Tensor, *others: Any) -> Tensor:
@@ -111,7 +112,7 @@ def test_the_cpu_waits_once_for_a_scale_or_a_text_id(
         return receive(drawn, *others)
 
     monkeypatch.setattr(generation, "_copy_ids_to_cpu", curious)
-    assert waits_beyond_steps(request_) >= 2
+    assert waits_beyond_steps(request_, **watched) >= 2
 
 
 def test_generation_avoids_the_attention_that_plans_for_every_shape() -> None:

@@ -30,8 +30,7 @@ from nextscale.jobs.common.runtime.units import Unit, run_units
 from nextscale.jobs.curate.captions import normalise
 from nextscale.jobs.curate.documents import caption_of, drawing_document
 from nextscale.jobs.generate.device import job_device
-from nextscale.jobs.generate.generator import Ask, Generator, of_images, sample_seeds
-from nextscale.jobs.generate.out_of_memory import generate_within_memory
+from nextscale.jobs.generate.generator import Ask, Generator, sample_seeds
 from nextscale.jobs.generate.output_files import images
 from nextscale.jobs.generate.prompt_files import read_prompt_file
 from nextscale.jobs.generate.replay.settings import SOURCE, ReplaySettings
@@ -112,7 +111,7 @@ class _Sampler:
             device=job_device(spec),
             inference=spec.inference,
         )
-        self._spec, self._sampling = spec, of_images(found.sampling)
+        self._spec, self._sampling = spec, found.sampling
 
     def __call__(self, unit: Unit[Numbered]) -> Receipt:
         at_once = max(1, _TOKENS_AT_ONCE // self._generator.schedule.tokens)
@@ -133,7 +132,7 @@ class _Sampler:
             (seed,) = sample_seeds(f"{self._spec.seed}/replay/{number}", prompt, 1)
             requests.append(generator.request(generator.context(Ask(prompt)), seed, "picture", 0, 1))
         try:
-            documents = generate_within_memory(generator.transformer, requests, self._sampling)
+            documents = generator.sample_tokens(requests, self._sampling)
         except (ValueError, FloatingPointError) as error:
             raise UserError(
                 str(error), "replay.prompts", "Use other prompts, or set replay.share=0"

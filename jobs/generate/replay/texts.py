@@ -12,6 +12,7 @@ from __future__ import annotations
 import re
 from collections import Counter
 from collections.abc import Sequence
+from functools import partial
 from itertools import takewhile
 from typing import Any
 
@@ -33,6 +34,7 @@ from nextscale.jobs.common.runtime.units import Unit, run_units
 from nextscale.jobs.generate.device import choose_device, choose_dtype, job_device
 from nextscale.jobs.generate.generator import sample_seeds
 from nextscale.jobs.generate.out_of_memory import generate_within_memory
+from nextscale.jobs.generate.overflow import retry_in_fp32
 from nextscale.jobs.generate.replay.settings import DIALOGUES, PROSE, TEXTS_PER_UNIT, ReplayTextSettings
 from nextscale.model.text import TextTokenizer
 from nextscale.model.transformer.layout import TextPart
@@ -99,7 +101,7 @@ class _Writer:
         device = choose_device(job_device(spec))
         self._spec, self._text = spec, load_text(spec.settings.text_tokenizer)
         model = load_language_model(spec.settings.model, self._text)
-        self._model = model.to(device, choose_dtype(None, device)).eval()
+        self._model = model.to(device, choose_dtype(None, device, spec.inference)).eval()
 
     def __call__(self, unit: Unit[Batch]) -> Receipt:
         kind, numbers = unit.payload
@@ -162,8 +164,9 @@ class _Writer:
         ]
         markers = self._text.markers
         sampling = TextSampling(ids=self._text.size, end_id=markers.end[-1] if markers else None)
+        work = partial(generate_within_memory, self._model, requests, SamplingOptions(), sampling)
         try:
-            documents = generate_within_memory(self._model, requests, SamplingOptions(), sampling)
+            documents = retry_in_fp32(self._model, work)
         except (ValueError, FloatingPointError) as error:
             raise UserError(str(error), "replay.texts", "Lower `tokens`, or use another model") from error
         sampled = (

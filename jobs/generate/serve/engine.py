@@ -6,6 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
+from itertools import count
 from typing import Any
 
 import numpy.typing as npt
@@ -21,6 +22,7 @@ from nextscale.jobs.generate.generator import sample_seeds
 from nextscale.jobs.generate.model import Model
 from nextscale.jobs.generate.out_of_memory import within_memory
 from nextscale.jobs.generate.output_files import Written, images, texts
+from nextscale.jobs.generate.overflow import OVERFLOW_NOTICE
 from nextscale.jobs.generate.serve.conversation import to_training_format
 from nextscale.jobs.generate.serve.order import Accepted, Ended, Order, Picture, Text, _NoMemoryError
 from nextscale.jobs.generate.serve.resize import describe_resize, level_for, needs_padding
@@ -105,11 +107,19 @@ class Engine:
 
         A sample fails instead if it is alone in its batch, or if part of it has already been sent.
         """
-        model, requests = batch[0].task.generator.transformer, [sample.request for sample in batch]
-        work = partial(generate, model, requests, *kind, watch=partial(self._send_progress, batch))
-        again = []
+        generator, again, attempts = batch[0].task.generator, [], count()
+
+        def work() -> None:
+            if next(attempts):  # The model has overflowed in float16, and is now in float32.
+                for sample in (sample for sample in batch if sample.has_begun and not sample.ended):
+                    sample.ended = True
+                    sample.order.tell(RuntimeError(f"{OVERFLOW_NOTICE}. Send the request again"))
+            if left := [sample for sample in batch if not sample.ended]:
+                requests = [sample.request for sample in left]
+                generate(generator.transformer, requests, *kind, watch=partial(self._send_progress, left))
+
         try:
-            within_memory(work, "generate this sample", self._model.device)
+            within_memory(partial(generator.guard_overflow, work), "generate this sample", self._model.device)
         except OutOfMemoryError as error:
             for sample in (sample for sample in batch if not sample.ended):
                 if len(batch) > 1 and not sample.has_begun:

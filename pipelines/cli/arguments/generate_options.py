@@ -89,7 +89,10 @@ Device = Annotated[
 ]
 Dtype = Annotated[
     str | None,
-    Option(help="bfloat16, float16 or float32. Default: bfloat16 on a GPU that supports it, else float32."),
+    Option(
+        help="bfloat16, float16 or float32. Default: bfloat16 on a GPU that supports it, "
+        "float16 on a T4 or V100 unless the model overflows, else float32."
+    ),
 ]
 
 _Command = TypeVar("_Command", bound=Callable[..., None])

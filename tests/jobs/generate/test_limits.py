@@ -123,8 +123,8 @@ def test_weights_that_do_not_fit_name_the_flags_to_change(tmp_path, monkeypatch)
 
 
 @pytest.mark.integration
-def test_a_gpu_without_bf16_computes_in_fp32_unless_told_otherwise():
-    with pretend_cuda(), patch("torch.cuda.get_device_capability", return_value=(7, 5)):
+def test_a_gpu_without_tensor_cores_computes_in_fp32_unless_told_otherwise():
+    with pretend_cuda(), patch("torch.cuda.get_device_capability", return_value=(6, 1)):
         with pytest.warns(Notice, match="no bfloat16"):
             model = nextscale.load("builtin")
         with pytest.raises(UserError, match=r"dtype: this GPU has no bfloat16. Use float32 or float16"):

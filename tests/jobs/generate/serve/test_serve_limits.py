@@ -1,13 +1,17 @@
 """The server with little memory or time."""
 
 import asyncio
+from dataclasses import replace
 
 import numpy as np
+import pytest
 import torch
 from fastapi.testclient import TestClient
 from tests.jobs.generate.serve.support import PROMPT, SEED, Together, opened
 
+from nextscale.infra.notices import Notice
 from nextscale.jobs.generate.serve.api import create_api
+from nextscale.jobs.generate.serve.engine import Engine
 from nextscale.jobs.generate.serve.order import Order
 
 
@@ -53,3 +57,14 @@ def test_only_the_request_that_does_not_fit_fails_in_a_batch(engine):
     assert "not enough memory" in str(long)
     (alone,) = engine._model.generate(PROMPT, level="small", **SEED)
     assert np.abs(np.array([first, last], int) - np.array(alone)).max() <= 1
+
+
+def test_a_request_that_overflows_in_the_default_fp16_is_answered_in_fp32(engine):
+    half = Engine(engine.trained, 1, "float16")
+    half._model.transformer.model.norm.weight.data.fill_(60_000)
+    client, ask = TestClient(create_api(Together(half, 1))), {"prompt": PROMPT, "size": "32x32", **SEED}
+    assert client.post("/images/generations", json=ask).status_code == 500
+    # On a T4, a generator has this flag unless the user names the dtype.
+    half._model._generator = replace(half._model._generator, may_use_fp32=True)
+    with pytest.warns(Notice, match="now uses float32"):
+        assert client.post("/images/generations", json=ask).status_code == 200
