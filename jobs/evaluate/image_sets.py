@@ -6,6 +6,7 @@ import io
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass
 from functools import cache, partial
+from itertools import islice
 
 import numpy as np
 from PIL import Image
@@ -19,12 +20,14 @@ from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.media.images import fit
 from nextscale.jobs.common.media.tensors import to_images, to_tensor
 from nextscale.jobs.common.models.load import explain_not_finite
+from nextscale.jobs.common.runtime.batch_runner import PIXELS_AT_ONCE
 from nextscale.jobs.evaluate.metrics_table import HELD_OUT, OWN, REAL, RECONSTRUCTED, SHUFFLED, TRAINING
 from nextscale.jobs.evaluate.real_images import RealImage, Split
 from nextscale.jobs.evaluate.settings import LEAST_IMAGES, MetricsSettings, Sampling
+from nextscale.jobs.generate.batch_size import merge_units
 from nextscale.jobs.generate.device import job_device
-from nextscale.jobs.generate.generator import Ask, Generator, of_images, sample_seeds
-from nextscale.jobs.generate.out_of_memory import generate_within_memory
+from nextscale.jobs.generate.generator import Ask, Generator, sample_seeds
+from nextscale.jobs.generate.out_of_memory import in_batches
 from nextscale.jobs.generate.output_files import images, png_bytes
 from nextscale.model.scales import ScaleSchedule, nearest
 
@@ -32,7 +35,7 @@ SEARCHED = "searched"
 """The name of the set of real training images, which is searched for nearest neighbours."""
 
 _BATCH, _BATCH_TOKENS = 16, 1 << 14
-"""The maximum number of images, and of image tokens, in one generation batch. A batch is a work unit."""
+"""The maximum number of images, and of image tokens, in a work unit. A CPU generates a unit as one batch."""
 
 
 @dataclass(frozen=True)
@@ -93,14 +96,21 @@ def make_sets(spec: JobSpec[MetricsSettings], split: Split, report: Reporter) ->
     finished, receipts, sets = output.receipts(), [], Sets()
     total, done = sum(len(reals) for reals, _ in made.values()), 0
     for name, (reals, make) in made.items():
-        sets[name] = []
-        for start in range(0, len(reals), at_once):
-            unit, batch = f"{name}-{start:06d}", reals[start : start + at_once]
-            receipts.append(finished.get(unit) or _publish(output, unit, name, batch, make(load(), batch)))
-            for real, file in zip(batch, receipts[-1].files, strict=True):
-                read = partial(_read, spec.output, file.path, size)
-                sets[name].append(Item(real.caption, read, real.sample_id, file.path))
-            report.progress(done := done + len(batch), total, "images generated")
+        units = {f"{name}-{n:06d}": reals[n : n + at_once] for n in range(0, len(reals), at_once)}
+        pending = [(unit, own) for unit, own in units.items() if unit not in finished]
+        done += sum(len(own) for unit, own in units.items() if unit in finished)
+        on_gpu = load().choose_batch(settings.sampling) if pending else None
+        for batch in merge_units(pending, lambda unit: len(unit[1]), on_gpu):
+            left = iter(make(load(), [real for _, own in batch for real in own]))
+            for unit, own in batch:
+                finished[unit] = _publish(output, unit, name, own, list(islice(left, len(own))))
+                report.progress(done := done + len(own), total, "images generated")
+        receipts += [finished[unit] for unit in units]
+        files = (file for unit in units for file in finished[unit].files)
+        sets[name] = [
+            Item(real.caption, partial(_read, spec.output, file.path, size), real.sample_id, file.path)
+            for real, file in zip(reals, files, strict=True)
+        ]
     sets[OWN] = list(_own_prompt_items(spec, size))
     for name, reals in {REAL: held_out, SEARCHED: split.training}.items():
         sets[name] = [Item(one.caption, partial(one.load, schedule), one.sample_id) for one in reals]
@@ -126,8 +136,8 @@ def _generate(
         generator.request(generator.context(ask), own, ask.mode, ask.max_text, 1) for ask, own in asks
     ]
     try:
-        documents = generate_within_memory(
-            generator.transformer, requests, of_images(sampling), generator.of_texts(sampling)
+        documents = generator.sample_tokens(
+            requests, sampling, at_once=generator.choose_batch(sampling, requests)
         )
     except FloatingPointError as error:
         raise UserError(str(error), generator.where, "Train it again with a lower learning_rate") from error
@@ -142,13 +152,18 @@ def _generate(
 def _reconstruct(generator: Generator, reals: Sequence[RealImage]) -> list[Image.Image]:
     tokenizer, schedule, runner = generator.tokenizer, generator.schedule, generator.runner
 
-    def reconstruct(real: RealImage) -> Image.Image:
-        pixels_13HW = to_tensor([real.load(schedule)]).to(tokenizer.code_use.device)
-        return to_images(tokenizer.decode(tokenizer.encode(pixels_13HW, schedule), schedule))[0]
+    device, pixels = tokenizer.code_use.device, schedule.width * schedule.height
+
+    def reconstruct(batch: Sequence[RealImage]) -> list[Image.Image]:
+        pixels_B3HW = to_tensor([real.load(schedule) for real in batch]).to(device)
+        return to_images(tokenizer.decode(tokenizer.encode(pixels_B3HW, schedule), schedule))
 
     if runner.uses_fast_kernels:
-        return list(runner.map_images(reconstruct, reals, schedule.width * schedule.height))
-    return [reconstruct(real) for real in reals]  # one at a time, because large images take gigabytes
+        return list(runner.map_images(lambda real: reconstruct([real])[0], reals, pixels))
+    size = max(1, PIXELS_AT_ONCE // pixels) if device.type == "cuda" else 1
+    return in_batches(
+        reconstruct, reals, size, "reconstruct an image", device, smaller=generator.smaller_batches
+    )
 
 
 def _publish(

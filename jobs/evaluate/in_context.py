@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import io
 from collections import defaultdict
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import cache, partial
 from statistics import fmean
@@ -38,13 +38,15 @@ from nextscale.jobs.curate.edit.in_context import Pair, parts_of
 from nextscale.jobs.curate.quotas import lot
 from nextscale.jobs.curate.show import show
 from nextscale.jobs.evaluate.settings import InContextSettings
+from nextscale.jobs.generate.batch_size import merge_units
 from nextscale.jobs.generate.device import job_device
 from nextscale.jobs.generate.generator import Generator, sample_seeds
 from nextscale.jobs.generate.output_files import images, png_bytes
 from nextscale.jobs.pack.inputs import _held_out_reasons
 from nextscale.jobs.sample_data.scenes.truth import Truth
 from nextscale.jobs.sample_data.scenes.verify import verify
-from nextscale.model.scales import nearest
+from nextscale.model.scales import ScaleSchedule, nearest
+from nextscale.model.transformer.writer import Request
 
 OWN, OTHER, NONE, COPY = "own examples", "other examples", "no examples", "unchanged query"
 """The names of the four conditions under which an in-context edit is evaluated.
@@ -98,10 +100,19 @@ def run(spec: JobSpec[InContextSettings], report: Reporter) -> Manifest:
             inference=spec.inference,
         )
     )
-    done, receipts = output.receipts(), []
-    for number, case in enumerate(cases, 1):
-        receipts.append(done.get(case.name) or _answer(case, load(), spec, output))
-        report.progress(number, len(cases), "queries")
+    done = output.receipts()
+    pending = [case for case in cases if case.name not in done]
+    on_gpu = load().choose_batch(settings.sampling) if pending else None
+    for batch in merge_units(pending, lambda case: 3 if case.other else 2, on_gpu):
+        asked = [_build_requests(case, load(), spec.seed) for case in batch]
+        written = iter(
+            load().complete_each([one for own in asked for one in own.values()], settings.sampling)
+        )
+        for case, own in zip(batch, asked, strict=True):
+            answers = {condition: images(next(written))[0] for condition in own}
+            done[case.name] = _score_answers(case, answers, load().schedules, own[OWN].seed, output)
+            report.progress(sum(case.name in done for case in cases), len(cases), "queries")
+    receipts = [done[case.name] for case in cases]
     rows = [row for receipt in receipts for row in receipt.metadata["rows"]]
     found = figures(rows)
     if rows:
@@ -147,25 +158,36 @@ def _control(query: Row, pool: Sequence[Row], seed: int) -> Row | None:
     return None
 
 
-def _answer(case: _Case, generator: Generator, spec: JobSpec[InContextSettings], output: Output) -> Receipt:
-    """Generate, score and store one in-context edit with its own examples, with others, and with none.
-
-    The unchanged query image is scored too, as a baseline. Return the work unit's receipt.
-    """
-    parts, metadata = parts_of(*case.own), case.own[0].metadata
+def _build_requests(case: _Case, generator: Generator, job_seed: int) -> dict[str, Request]:
+    """Encode an in-context edit with its own examples, with none, and with others, keyed by the condition."""
+    parts = parts_of(*case.own)
     examples, query = parts[:-_QUERY_SEGMENTS], parts[-_QUERY_SEGMENTS:-1]
-    *_, before, after = images(parts)
-    generator = replace(generator, schedule=nearest(generator.schedules, *after.size))
+    generator = replace(generator, schedule=nearest(generator.schedules, *images(parts)[-1].size))
     contexts = {OWN: examples, NONE: []}
     if case.other:
         contexts[OTHER] = parts_of(*case.other)[:-_QUERY_SEGMENTS]
-    (seed,) = sample_seeds(spec.seed, case.name, 1)
-    results = {COPY: fit_to(before, generator.schedule)}
-    for condition, shown in contexts.items():
-        request = generator.request(generator.read([[*shown, *query]], "picture"), seed, "picture", 0, 1)
-        (written,) = generator.complete([request], spec.settings.sampling, "")
-        (results[condition],) = images(written)
-    true_HW3 = np.asarray(fit_to(after, generator.schedule), np.float64)
+    (seed,) = sample_seeds(job_seed, case.name, 1)
+    return {
+        condition: generator.request(generator.read([[*shown, *query]], "picture"), seed, "picture", 0, 1)
+        for condition, shown in contexts.items()
+    }
+
+
+def _score_answers(
+    case: _Case,
+    answers: Mapping[str, Image.Image],
+    schedules: Sequence[ScaleSchedule],
+    seed: int,
+    output: Output,
+) -> Receipt:
+    """Score and store the generated image of each condition, and return the work unit's receipt.
+
+    The unchanged query image is scored too, as a baseline.
+    """
+    *_, before, after = images(parts_of(*case.own))
+    schedule, metadata = nearest(schedules, *after.size), case.own[0].metadata
+    results = {COPY: fit_to(before, schedule), **answers}
+    true_HW3 = np.asarray(fit_to(after, schedule), np.float64)
     truth = _truth(metadata.get("truth"))
     files, rows = [], []
     for condition, image in results.items():

@@ -1,8 +1,8 @@
 """Generate images from fixed prompts, and score them from their pixels if the ground truth is known.
 
 This is the job of `evaluation/<stage>/fixed_prompts`. Each prompt is a work unit. The seeds depend only on
-the prompt and the recipe's seed, and the batches only on the list of prompts, so a resumed run generates the
-same images as an uninterrupted one.
+the prompt and the recipe's seed, and a CPU's batches only on the list of prompts, so a resumed run generates
+the same images as an uninterrupted one. A GPU's batches follow its memory, which changes only the rounding.
 """
 
 from __future__ import annotations
@@ -67,7 +67,7 @@ FOLLOWED, FOLLOWED_SHOWN = 48, 8
 """
 
 BATCH_TOKENS = 2100
-"""The number of image tokens up to which the samples of several prompts are generated in one batch.
+"""The number of image tokens up to which the samples of several prompts are one batch on a CPU.
 
 A few small images leave a device waiting for Python. The samples of one prompt are never divided.
 """
@@ -209,8 +209,12 @@ def _generate(
 
     A batch affects the rounding of its images, so finished prompts stay in a batch that has unfinished ones.
     """
+    sampling = spec.settings.evaluation.sampling
+    on_gpu = generator.choose_batch(sampling)
     # A diffusion decoder is conditioned on one caption for the whole batch.
-    size = 1 if generator.diffusion else max(1, BATCH_TOKENS // (samples * generator.schedule.tokens))
+    size = (
+        1 if generator.diffusion else max(1, (on_gpu or BATCH_TOKENS // generator.schedule.tokens) // samples)
+    )
     for start in range(0, len(cases), size):
         batch = cases[start : start + size]
         if all(case.name in finished for case in batch):
@@ -221,7 +225,7 @@ def _generate(
             for ask, seeds in asks
             for seed in seeds
         ]
-        written = generator.complete(requests, spec.settings.evaluation.sampling, batch[0].prompt)
+        written = generator.complete(requests, sampling, batch[0].prompt, at_once=on_gpu)
         for number, case in enumerate(batch):
             if case.name not in finished:
                 own = written[number * samples : (number + 1) * samples]

@@ -44,8 +44,8 @@ class _Sampler:
         from nextscale.jobs.common.models.small_decoder import load_small_decoder
         from nextscale.jobs.evaluate.run import build_cases
         from nextscale.jobs.generate.device import choose_runner, tokenizer_dtype
-        from nextscale.jobs.generate.generator import Generator, sample_seeds
-        from nextscale.jobs.generate.output_files import png_bytes
+        from nextscale.jobs.generate.generator import Ask, Generator, sample_seeds
+        from nextscale.jobs.generate.output_files import images, png_bytes
 
         previews, weight = self.previews, model.lm_head.weight
         runner = choose_runner(weight.device, weight.dtype, self.inference)
@@ -64,9 +64,14 @@ class _Sampler:
             small_decoder=small,
         )
         cases = build_cases(previews.evaluation.prompts, previews.seed, previews.captioned)
-        samples = {}
-        for case in cases[:: math.ceil(len(cases) / PROMPTS) or 1]:
-            seeds = sample_seeds(previews.seed, case.prompt, 1)
-            (image,) = generator.sample(case.prompt, seeds, previews.evaluation.sampling)
-            samples[case.prompt] = png_bytes(image, {"prompt": case.prompt, "seed": seeds[0]})
-        return samples
+        shown = cases[:: math.ceil(len(cases) / PROMPTS) or 1]
+        seeds = {case.prompt: sample_seeds(previews.seed, case.prompt, 1)[0] for case in shown}
+        requests = [
+            generator.request(generator.context(Ask(prompt)), seed, "picture", 0, 1)
+            for prompt, seed in seeds.items()
+        ]
+        written = generator.complete_each(requests, previews.evaluation.sampling)
+        return {
+            prompt: png_bytes(images(parts)[0], {"prompt": prompt, "seed": seed})
+            for (prompt, seed), parts in zip(seeds.items(), written, strict=True)
+        }

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
 import numpy as np
@@ -18,6 +19,7 @@ from nextscale.jobs.generate.generator import Generator
 from nextscale.jobs.generate.output_files import images
 from nextscale.model.scales import nearest
 from nextscale.model.transformer.layout import ImagePart, TextPart
+from nextscale.model.transformer.writer import Request
 
 _PROMPT_TOKENS, _ANSWER_TOKENS = 16, 64
 """The number of tokens of a plain text that serve as its prompt, and the most that are generated."""
@@ -44,6 +46,33 @@ def generate_result(
     Raises:
         UserError: the model has diverged.
     """
+    return generate_results(generator, [(example, curated, seed)], sampling)[0]
+
+
+def generate_results(
+    generator: Generator, cases: Sequence[tuple[Example, tuple[Document, Media], int]], sampling: Sampling
+) -> list[Result]:
+    """Do what `generate_result` does for each example, curated document and seed. A GPU batches them."""
+    requests, blanks = zip(*(_prepare_example(generator, *case) for case in cases), strict=True)
+    written = generator.complete_each(requests, sampling)
+    inputs = {
+        number: example.inputs[-1]
+        for number, ((example, *_), blank) in enumerate(zip(cases, blanks, strict=True))
+        if blank.input and not isinstance(blank.target, str)
+    }
+    tokenized = _decode_inputs(generator, inputs)
+    return [
+        replace(blank, generated="".join(part for part in parts if isinstance(part, str)))
+        if isinstance(blank.target, str)
+        else replace(blank, generated=images(parts)[0], tokenized_input=tokenized.get(number))
+        for number, (blank, parts) in enumerate(zip(blanks, written, strict=True))
+    ]
+
+
+def _prepare_example(
+    generator: Generator, example: Example, curated: tuple[Document, Media], seed: int
+) -> tuple[Request, Result]:
+    """Return the request that continues an example's context, and its result without anything generated."""
     (document, media), context, wanted = curated, example.context, example.parts[example.target]
     *before, target = document.segments[: find_target(document.segments) + 1]
     shown = [number for number, one in enumerate(before) if isinstance(one, ImageSegment)]
@@ -57,26 +86,25 @@ def generate_result(
 
     given = load(before[shown[-1]]) if shown else None
     if isinstance(wanted, ImagePart):
-        generator = replace(generator, schedule=wanted.schedule)
-        (written,) = generator.complete([generator.request(context, seed, "picture", 0, 1)], sampling, "")
-        tokenized = _decode_input(generator, example.inputs[-1]) if shown else None
-        true = fit_to(load(target), wanted.schedule)
-        return Result(given, instruction, true, images(written)[0], tokenized)
+        request = replace(generator, schedule=wanted.schedule).request(context, seed, "picture", 0, 1)
+        return request, Result(given, instruction, fit_to(load(target), wanted.schedule), "")
     answer_ids = list(wanted.ids)
     if not context:  # A plain text has no question, so its beginning is the prompt.
         cut = min(_PROMPT_TOKENS, max(1, len(answer_ids) // 2))
         context, answer_ids = [TextPart(answer_ids[:cut], loss=False)], answer_ids[cut:]
         instruction = generator.decode_text(wanted.ids[:cut], starts_answer=False)
-    (written,) = generator.complete(
-        [generator.request(context, seed, "text", _ANSWER_TOKENS, 0)], sampling, ""
-    )
-    answer = "".join(part for part in written if isinstance(part, str))
-    return Result(given, instruction, generator.decode_text(answer_ids[:_ANSWER_TOKENS], True), answer)
+    request = generator.request(context, seed, "text", _ANSWER_TOKENS, 0)
+    return request, Result(given, instruction, generator.decode_text(answer_ids[:_ANSWER_TOKENS], True), "")
 
 
-def _decode_input(generator: Generator, part: ImagePart) -> Image.Image:
-    """Decode an image of a context. Its input codes are used, because only those add up to the image."""
-    return replace(generator, schedule=part.schedule).pictures([part.inputs], len(part.schedule.grids))[0]
+def _decode_inputs(generator: Generator, parts: Mapping[int, ImagePart]) -> dict[int, Image.Image]:
+    """Decode images of contexts. Their input codes are used, because only those add up to the images."""
+    decoded: dict[int, Image.Image] = {}
+    for schedule in {part.schedule for part in parts.values()}:
+        codes = {number: part.inputs for number, part in parts.items() if part.schedule == schedule}
+        found = replace(generator, schedule=schedule).pictures(list(codes.values()), len(schedule.grids))
+        decoded |= zip(codes, found, strict=True)
+    return decoded
 
 
 def score_result(result: Result, judge: EncoderJudge | InceptionJudge | None) -> dict[str, float]:

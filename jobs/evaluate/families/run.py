@@ -5,8 +5,8 @@ The losses of a family are one work unit, and so is each generated example.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from functools import cached_property
+from collections.abc import Iterator, Mapping, Sequence
+from functools import cached_property, partial
 from statistics import fmean
 from typing import Any
 
@@ -29,12 +29,13 @@ from nextscale.jobs.evaluate.families.held_out import (
     read_curated,
     read_held_out,
 )
-from nextscale.jobs.evaluate.families.losses import measure_document, measure_target
-from nextscale.jobs.evaluate.families.results import generate_result, score_result
+from nextscale.jobs.evaluate.families.losses import measure_documents, measure_targets
+from nextscale.jobs.evaluate.families.results import Result, generate_results, score_result
 from nextscale.jobs.evaluate.families.settings import FamilyEvaluationSettings
 from nextscale.jobs.evaluate.families.sheets import draw_sheet
 from nextscale.jobs.evaluate.initial_model import load_initial_model
 from nextscale.jobs.evaluate.judges import EncoderJudge, InceptionJudge, load_judge
+from nextscale.jobs.generate.batch_size import merge_units
 from nextscale.jobs.generate.device import job_device
 from nextscale.jobs.generate.generator import Generator, sample_seeds
 from nextscale.jobs.generate.output_files import png_bytes
@@ -74,15 +75,16 @@ def run(spec: JobSpec[FamilyEvaluationSettings], report: Reporter) -> Manifest:
     shown = [example for examples in held_out.values() for example in examples[: section.examples]]
     folders = [folder for key in spec.settings.datasets for folder in spec.inputs[key]]
     curated = read_curated(folders, {example.sample_id for example in shown}, evaluator.packs)
-    done, measured, generated = output.receipts(), [], []
+    done, measured = output.receipts(), []
     with computing_on(section.threads):
         for family, examples in held_out.items():
             measured.append(done.get(family) or evaluator.measure_losses(family, examples))
             report.progress(len(measured), len(held_out), "families measured")
-        for one in shown:
-            name = format_id(one.sample_id)
-            generated.append(done.get(name) or evaluator.generate_example(one, curated[one.sample_id]))
-            report.progress(len(generated), len(shown), "examples")
+        pending = [one for one in shown if format_id(one.sample_id) not in done]
+        for number, receipt in enumerate(evaluator.generate_examples(pending, curated), 1):
+            done[receipt.unit] = receipt
+            report.progress(len(shown) - len(pending) + number, len(shown), "examples")
+    generated = [done[format_id(one.sample_id)] for one in shown]
     losses = pa.Table.from_pylist([row for one in measured for row in one.metadata["rows"]], _LOSSES_SCHEMA)
     results = pa.Table.from_pylist([one.metadata["row"] for one in generated], _EXAMPLES_SCHEMA)
     figures = {}
@@ -130,26 +132,41 @@ class _Evaluator:
 
     def measure_losses(self, family: str, examples: Sequence[Example]) -> Receipt:
         """Measure each example's loss at the start and now, and its target's loss with another's inputs."""
-        model, rows = self._generator.transformer, []
-        for example, other in zip(examples, choose_other_inputs(examples, self.packs), strict=True):
+        model, guard = self._generator.transformer, self._generator.guard_overflow
+        at_start = guard(partial(measure_documents, self._start, examples), self._start)
+        now = guard(partial(measure_documents, model, examples))
+        pairs = list(zip(examples, choose_other_inputs(examples, self.packs), strict=True))
+        controls = [one for own, other in pairs if other for one in (own, own.with_inputs_of(other))]
+        targets, rows = iter(guard(partial(measure_targets, model, controls))), []
+        for (example, other), (first, _), (loss, tokens) in zip(pairs, at_start, now, strict=True):
             row: Row = {"example": format_id(example.sample_id), "family": family}
-            row["loss_at_start"], _ = measure_document(self._start, example)
-            row["loss"], row["tokens"] = measure_document(model, example)
+            row |= {"loss_at_start": first, "loss": loss, "tokens": tokens}
             if other:
-                row["own_inputs"] = measure_target(model, example)
-                row["shuffled_inputs"] = measure_target(model, example.with_inputs_of(other))
+                row["own_inputs"], row["shuffled_inputs"] = next(targets), next(targets)
             rows.append(row)
         counts = Counts(total=len(rows), kept=len(rows))
         return self._output.finish_unit(
             Receipt(unit=family, files=(), counts=counts, metadata={"rows": rows})
         )
 
-    def generate_example(self, example: Example, curated: tuple[Document, Media]) -> Receipt:
-        """Generate, score and store the model's result for one example."""
+    def generate_examples(
+        self, examples: Sequence[Example], curated: Mapping[int, tuple[Document, Media]]
+    ) -> Iterator[Receipt]:
+        """Generate, score and store the model's result for each example, and yield the receipts in order."""
+        sampling = self._spec.settings.sampling
+        on_gpu = self._generator.choose_batch(sampling) if examples else None
+        for batch in merge_units(examples, lambda _: 1, on_gpu):
+            cases = [
+                (one, curated[one.sample_id], sample_seeds(self._spec.seed, format_id(one.sample_id), 1)[0])
+                for one in batch
+            ]
+            results = generate_results(self._generator, cases, sampling)
+            for (example, (document, _), seed), result in zip(cases, results, strict=True):
+                yield self._store_result(example, document, seed, result)
+
+    def _store_result(self, example: Example, document: Document, seed: int, result: Result) -> Receipt:
         name = format_id(example.sample_id)
-        (seed,) = sample_seeds(self._spec.seed, name, 1)
-        result = generate_result(self._generator, example, curated, self._spec.settings.sampling, seed)
-        row: Row = {"example": name, "family": example.family, "record": curated[0].metadata.get("source")}
+        row: Row = {"example": name, "family": example.family, "record": document.metadata.get("source")}
         row |= {"instruction": result.instruction} | score_result(result, self._judge)
         files = []
         for role, column in zip(("input", "target", "generated"), _PATHS, strict=True):

@@ -20,11 +20,14 @@ def solve_examples(generator: Generator, examples: Sequence[Example], sampling: 
         UserError: the model has diverged.
     """
     results: list[Written] = []
-    for start in range(0, len(examples), SOLVED_AT_ONCE):
+    size = generator.choose_batch(sampling) or SOLVED_AT_ONCE
+    for start in range(0, len(examples), size):
         requests = []
-        for seed, example in enumerate(examples[start : start + SOLVED_AT_ONCE], start):
+        for seed, example in enumerate(examples[start : start + size], start):
             question = generator.read([example.question], example.mode) if example.question else ()
             context = (*question, *generator.encode_parts(example.answer_start))
             requests.append(generator.request(context, seed, example.mode, example.max_text, _STORY_IMAGES))
-        results += generator.complete(requests, sampling, "")
+        results += generator.complete(
+            requests, sampling, "", at_once=generator.choose_batch(sampling, requests)
+        )
     return results

@@ -13,8 +13,11 @@ import pyarrow as pa
 import pytest
 import torch
 from PIL import Image
+from tests.jobs.generate.batches import generated_batches, max_difference
 from tests.jobs.support import LEVEL, NARROW_MODEL, publish_tokenizer, publish_transformer
+from tests.model.pretend_gpu import pretend_gpu
 
+from nextscale.infra.config.inference import Inference
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.catalogue import Counts
@@ -51,6 +54,7 @@ def evaluate(
     samples: int = 2,
     seed: int = 0,
     keep_every: int | None = None,
+    precision: str = "auto",
     **more: Any,
 ) -> Manifest:
     evaluation = Evaluation(stages=["pretrain"], prompts=prompts, samples_per_prompt=samples, **more)
@@ -60,6 +64,7 @@ def evaluate(
         seed=seed,
         inputs={"training/pretrain": [models[0]], "tokenizer/decoder": [models[1]]},
         output=str(output),
+        inference=Inference(precision=precision),
         settings=EvaluateSettings(
             evaluation=evaluation, level=LEVEL, model=NARROW_MODEL, keep_every=keep_every
         ),
@@ -166,3 +171,14 @@ def test_prompts_that_share_a_batch_get_the_images_that_they_get_alone(
     alone = [image for prompt in prompts for image in read_images(prompt, [prompt])]
     differences = [[np.abs(one - other).max() <= 1 for other in alone] for one in together]
     assert np.array_equal(differences, np.eye(4))
+
+
+def test_a_gpu_generates_all_prompts_at_once_with_the_images_of_a_cpu(models: Models, tmp_path: Path) -> None:
+    prompts = ["a cat", "two red dogs", "a star"]
+    with generated_batches() as on_cpu:
+        evaluate(models, tmp_path / "cpu", prompts, samples=24)
+    with pretend_gpu(), generated_batches() as on_gpu:
+        evaluate(models, tmp_path / "gpu", prompts, samples=24, precision="fp32")
+    # The last batch is for the sheet of scales.
+    assert (on_cpu, on_gpu) == ([48, 24, 3], [72, 3])
+    assert max_difference(tmp_path / "cpu/data", tmp_path / "gpu/data") <= 1

@@ -7,6 +7,7 @@ import pyarrow as pa
 import pytest
 import torch
 from PIL import Image
+from tests.jobs.generate.batches import generated_batches, max_difference
 from tests.jobs.support import (
     NARROW_MODEL,
     KilledError,
@@ -16,8 +17,10 @@ from tests.jobs.support import (
     publish_transformer,
 )
 from tests.model.pretend_cuda import pretend_cuda
+from tests.model.pretend_gpu import pretend_gpu
 from tiny_encoders import publish_encoder
 
+from nextscale.infra.config.inference import Inference
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.document import format_id
@@ -273,3 +276,21 @@ def test_a_long_caption_keeps_its_end_token(home):
     fitting, longer, shorter = load_judge(str(home[0] / "clip")).texts(["x " * 14, "x " * 99, "x"])
     torch.testing.assert_close(fitting, longer)
     assert not torch.allclose(fitting, shorter, atol=1e-3)
+
+
+def test_a_gpu_merges_the_work_units_that_are_left_into_one_batch(home, tmp_path, monkeypatch):
+    monkeypatch.setattr(image_sets, "_BATCH", 2)
+
+    def make(name):
+        spec = make_spec(home, tmp_path / name, samples=6)
+        spec = spec.model_copy(update={"inference": Inference(precision="fp32")})
+        with generated_batches() as batches:
+            sets, _ = image_sets.make_sets(spec, read_split(spec, SilentReporter()), SilentReporter())
+        return batches, {name: [item.path for item in items] for name, items in sets.items()}
+
+    on_cpu, paths = make("cpu")
+    with pretend_gpu():
+        assert (on_cpu, make("gpu")) == ([2] * 6, ([6, 6], paths))
+        Output(str(tmp_path / "gpu")).forget_unit(f"{image_sets.TRAINING}-000002")
+        assert make("gpu") == ([2], paths)
+    assert max_difference(tmp_path / "cpu/data", tmp_path / "gpu/data") <= 1
