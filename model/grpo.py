@@ -67,6 +67,18 @@ class PolicyLoss:
     """The largest absolute difference between a code's log-probability now and when it was sampled."""
 
 
+def add_losses(first: PolicyLoss, second: PolicyLoss) -> PolicyLoss:
+    """Return the loss and the statistics of two batches together."""
+    return PolicyLoss(
+        loss_sum=first.loss_sum + second.loss_sum,
+        codes=first.codes + second.codes,
+        clipped=first.clipped + second.clipped,
+        kl_sum=first.kl_sum + second.kl_sum,
+        entropy_sum=first.entropy_sum + second.entropy_sum,
+        max_log_ratio=first.max_log_ratio.maximum(second.max_log_ratio),
+    )
+
+
 def advantages(rewards_NG: Tensor, normalise: bool = True) -> Tensor:
     """Return the advantages [N, G]: each reward minus the mean of its group, optionally normalised (eq. 4).
 

@@ -93,11 +93,11 @@ class Ledger:
         self.waits = defaultdict[tuple[str, int], Counter[Source]](Counter)
         self._nodes: dict[int, Source] = {}
         """The source of each node of autograd, by the node's sequence number."""
-        self._next_node = torch.autograd._get_sequence_nr()
+        self._next_node = torch._C._autograd._get_sequence_nr()
 
     def note(self, operators: int, waits: int) -> None:
         """Attribute a call of ATen to the code that is running, or to the forward pass of a gradient."""
-        next_node = torch.autograd._get_sequence_nr()
+        next_node = torch._C._autograd._get_sequence_nr()
         if not (operators or waits or next_node > self._next_node):
             return
         source = find_source(sys._getframe(1))

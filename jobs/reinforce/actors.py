@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
-from concurrent.futures import CancelledError
+from concurrent.futures import CancelledError, Future
 from dataclasses import dataclass, replace
 from queue import SimpleQueue
 from typing import Any
@@ -25,7 +25,15 @@ from nextscale.infra.files.full_disk import raise_if_disk_full
 from nextscale.infra.launching.local_ray import capacity, ensure_ray
 from nextscale.jobs.common.formats.tar_index import DamagedTarError
 from nextscale.jobs.common.runtime.batch_runner import ON_CPU, Runner
-from nextscale.jobs.reinforce.groups import Drawn, Group, Order, Panel, draw
+from nextscale.jobs.reinforce.groups import (
+    Drawn,
+    Group,
+    Order,
+    Panel,
+    count_groups_at_once,
+    draw,
+    draw_groups,
+)
 from nextscale.jobs.reinforce.policy import Weights, assign, checksums, start_generator, trained
 from nextscale.jobs.reinforce.prompts import Prompt
 from nextscale.jobs.reinforce.reward_encoders import RewardEncoders, find_semantic_encoder
@@ -58,6 +66,12 @@ BUCKET_BYTES = 2**29
 
 Sending pieces means that an actor never holds a second copy of all weights.
 """
+
+Rollout = tuple[Drawn, dict[str, float], list[str], ray.ObjectRef]
+"""A group that is not scored yet: its codes, its seconds by phase, lines for the log, and its images."""
+
+SharedBatches = dict[str, Future[dict[str, Rollout]]]
+"""The pending results of `Actors.draw_together`, by the name of each order that they answer."""
 
 
 @dataclass(frozen=True)
@@ -102,6 +116,22 @@ class RolloutActor:
         synced = time.monotonic()
         drawn, pictures = draw(self._generator, self._section, order)
         return (drawn, {"sync": synced - start, "rollout": time.monotonic() - synced}), pictures
+
+    def draw_together(self, orders: Sequence[Order], weights: Published) -> tuple[Any, ...]:
+        """Do what `draw` does for several groups in shared batches.
+
+        Return the codes of all groups together with the seconds, and then the images of each group.
+        """
+        start = time.monotonic()
+        if weights.step != self._step:
+            self._sync(weights)
+        synced = time.monotonic()
+        drawn, pictures = zip(*draw_groups(self._generator, self._section, orders), strict=True)
+        return (drawn, {"sync": synced - start, "rollout": time.monotonic() - synced}), *pictures
+
+    def count_groups_at_once(self, orders: Sequence[Order]) -> int:
+        """Return how many groups like these fit into this actor's memory together."""
+        return count_groups_at_once(self._generator, self._section, orders)
 
     def _sync(self, weights: Published) -> None:
         model, self._step = self._generator.transformer, -1
@@ -229,6 +259,7 @@ class Actors:
         self._section = section = task.settings.reinforcement
         self._panel = Panel(section)
         count, gpus = section.rollout_actors, int(device == "cuda")
+        self._groups_at_once = None if gpus else 1
         # Fail now, because Ray would wait indefinitely for more GPUs.
         if (needed := _reward_gpus(section)) > (found := capacity("GPU")):
             what = f"the reward actors ask for {needed:g} GPUs, and there are {found:g}"
@@ -269,24 +300,63 @@ class Actors:
             return missing(error.what, len(images))
         return scores
 
-    def group(self, order: Order, weights: Published) -> Group:
+    def count_groups_at_once(self, orders: Sequence[Order]) -> int:
+        """Return how many groups a rollout actor generates at once. Only the first call asks an actor."""
+        if self._groups_at_once is None:
+            self._groups_at_once = self._rollouts.call(
+                lambda actor: ray.get(actor.count_groups_at_once.remote(orders), timeout=PATIENCE_SECONDS),
+                lambda _line: None,
+            )
+        return self._groups_at_once or 1
+
+    def draw_together(self, orders: Sequence[Order], weights: Published) -> dict[str, Rollout]:
+        """Generate several groups on one rollout actor, and return them by name. This is thread-safe.
+
+        Raises:
+            UserError: no actor could generate the groups.
+        """
+
+        def request(actor: Any) -> Any:
+            codes, *pictures = actor.draw_together.options(num_returns=1 + len(orders)).remote(
+                orders, weights
+            )
+            return ray.get(codes, timeout=PATIENCE_SECONDS * len(orders)), pictures
+
+        lines: list[str] = []
+        (drawn, seconds), pictures = self._rollouts.call(request, lines.append, timeouts=2)
+        each = {phase: taken / len(orders) for phase, taken in seconds.items()}
+        return {
+            order.name: (drawn[number], each.copy(), [] if number else lines, pictures[number])
+            for number, order in enumerate(orders)
+        }
+
+    def group(self, order: Order, weights: Published, shared: SharedBatches | None = None) -> Group:
         """Generate a group on a rollout actor, and score it on the reward actors. This is thread-safe.
+
+        If `shared` has the group, its rollouts are taken from there.
 
         Raises:
             UserError: no actor could generate the group.
         """
         try:
-            return self._group(order, weights)
+            if shared and order.name in shared:
+                return self._score_group(order, *shared[order.name].result()[order.name])
+            return self._score_group(order, *self._draw_alone(order, weights))
         except ObjectLostError:  # the images were lost with their node
-            return self._group(order, weights)
+            return self._score_group(order, *self._draw_alone(order, weights))
 
-    def _group(self, order: Order, weights: Published) -> Group:
+    def _draw_alone(self, order: Order, weights: Published) -> Rollout:
         def request(actor: Any) -> Any:
             codes, pictures = actor.draw.options(num_returns=2).remote(order, weights)
             return ray.get(codes, timeout=PATIENCE_SECONDS), pictures
 
         lines: list[str] = []
         (drawn, seconds), pictures = self._rollouts.call(request, lines.append, timeouts=2)
+        return drawn, seconds, lines, pictures
+
+    def _score_group(
+        self, order: Order, drawn: Drawn, seconds: dict[str, float], lines: list[str], pictures: ray.ObjectRef
+    ) -> Group:
         seconds["reward"] = 0.0
 
         def ask(name: str) -> list[Score] | None:

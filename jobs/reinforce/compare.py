@@ -35,6 +35,7 @@ from nextscale.jobs.common.charts.sheets import SampleRow, sample_grid
 from nextscale.jobs.common.charts.style import PAPER
 from nextscale.jobs.common.media.tensors import computing_on
 from nextscale.jobs.common.runtime.batch_runner import Runner
+from nextscale.jobs.generate.batch_size import merge_units
 from nextscale.jobs.generate.device import job_device
 from nextscale.jobs.generate.generator import Generator, sample_seeds
 from nextscale.jobs.generate.output_files import images, png_bytes
@@ -158,19 +159,24 @@ def _generate(
 ) -> list[Receipt]:
     """Generate one model's images for the batches that have no receipt, and return all receipts in order."""
     output, load = Output(spec.output), cache(partial(_load_model, spec, side))
-    receipts, finished = [], output.receipts()
-    for batch in batches:
-        unit = f"{side}-{batch[0].number:06d}"
-        if unit not in finished:
+    units, finished = {f"{side}-{batch[0].number:06d}": batch for batch in batches}, output.receipts()
+    pending = [unit for unit in units if unit not in finished]
+    on_gpu = load().choose_batch(spec.settings.sampling) if pending else None
+    for together in merge_units(pending, lambda unit: len(units[unit]), on_gpu):
+        left = iter(
+            _generate_batch(load(), [pair for unit in together for pair in units[unit]], spec.settings)
+        )
+        for unit in together:
             files = tuple(
-                output.publish(pair.path(side), png_bytes(image, {"prompt": pair.prompt.text}))
-                for pair, image in zip(batch, _generate_batch(load(), batch, spec.settings), strict=True)
+                output.publish(pair.path(side), png_bytes(next(left), {"prompt": pair.prompt.text}))
+                for pair in units[unit]
             )
             counts = Counts(total=len(files), kept=len(files))
             finished[unit] = output.finish_unit(Receipt(unit=unit, files=files, counts=counts))
-        receipts.append(finished[unit])
-        report.progress(batch[-1].number + 1, spec.settings.samples, f"images generated {side} GRPO")
-    return receipts
+            report.progress(
+                units[unit][-1].number + 1, spec.settings.samples, f"images generated {side} GRPO"
+            )
+    return [finished[unit] for unit in units]
 
 
 def _load_model(spec: JobSpec[CompareSettings], side: str) -> Generator:
@@ -189,11 +195,17 @@ def _generate_batch(
     generator: Generator, batch: Sequence[Pair], settings: CompareSettings
 ) -> list[Image.Image]:
     """Generate one image for each pair. The images of an edit have the aspect ratio of its input image."""
-    orders = [order_of(generator, pair.prompt, pair.seed) for pair in batch]
+    orders = []
+    for prompt, pairs in groupby(batch, lambda pair: pair.prompt):
+        # A GPU encodes and reads a prompt's input images once for all seeds. A CPU would round differently.
+        shared = order_of(generator, prompt, 0) if generator.runner.on_gpu else None
+        orders += [replace(shared or order_of(generator, prompt, 0), seed=pair.seed) for pair in pairs]
+    requests = [Request(seed=one.seed, context=one.context, schedule=one.schedule) for one in orders]
+    if generator.runner.on_gpu:
+        return [images(parts)[0] for parts in generator.complete_each(requests, settings.sampling)]
     generated = []
-    for schedule, some in groupby(orders, lambda order: order.schedule):
-        requests = [Request(seed=one.seed, context=one.context, schedule=schedule) for one in some]
-        written = replace(generator, schedule=schedule).complete(requests, settings.sampling, "")
+    for schedule, some in groupby(requests, lambda request: request.schedule or generator.schedule):
+        written = replace(generator, schedule=schedule).complete(list(some), settings.sampling, "")
         generated += [image for parts in written for image in images(parts)]
     return generated
 

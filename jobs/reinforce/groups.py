@@ -1,18 +1,18 @@
 """Generate, score and store GRPO groups. A group is the samples for one prompt, with their rewards.
 
 The images depend only on the weights and the `Order`, so generating a group again gives the same images.
-Rewards may come from servers that answer differently each time, or not at all. Each group is therefore scored
-only once, and then stored.
+On a GPU, the groups that share its batch affect the rounding. Rewards may come from servers that answer
+differently each time, or not at all. Each group is therefore scored only once, and then stored.
 
 Shapes: G samples of a group, C completions of a sample, N codes of an image, P codes of the trained scales, R
-rewards.
+rewards, B samples of several groups.
 """
 
 from __future__ import annotations
 
 import time
 from collections import Counter
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
 
 import numpy as np
@@ -26,8 +26,7 @@ from nextscale.infra.files import storage
 from nextscale.infra.outputs.formats import require_format
 from nextscale.infra.outputs.manifest import Output
 from nextscale.jobs.common.formats.schemas import read_format
-from nextscale.jobs.generate.generator import Ask, Generator, of_images, sample_seeds
-from nextscale.jobs.generate.out_of_memory import generate_within_memory
+from nextscale.jobs.generate.generator import Ask, Generator, sample_seeds
 from nextscale.jobs.generate.output_files import images
 from nextscale.jobs.reinforce.prompts import Prompt, open_picture
 from nextscale.jobs.reinforce.rewards import Score, list_training_rewards, missing
@@ -106,29 +105,71 @@ def draw(generator: Generator, section: Reinforcement, order: Order) -> tuple[Dr
     Each sample fixes the trained coarse scales, and is completed with fine scales `section.completions`
     times. The images are ordered by sample, and then by completion.
     """
-    count, size = section.pictures_per_prompt, section.pictures_per_batch
-    seeds = sample_seeds(f"{order.seed}/{order.name}", order.prompt.text, count * section.completions)
-    requests = [Request(seed=seed, context=order.context, schedule=order.schedule) for seed in seeds]
+    return _draw_batch(generator, section, [order])[0]
+
+
+def draw_groups(
+    generator: Generator, section: Reinforcement, orders: Sequence[Order]
+) -> Iterator[tuple[Drawn, list[Image.Image]]]:
+    """Yield the result of `draw` for each order. A GPU generates as many groups at once as fit."""
+    size = count_groups_at_once(generator, section, orders)
+    for start in range(0, len(orders), size):
+        batch, found = orders[start : start + size], dict[int, tuple[Drawn, list[Image.Image]]]()
+        for schedule in dict.fromkeys(order.schedule for order in batch):
+            alike = {number: order for number, order in enumerate(batch) if order.schedule == schedule}
+            found |= zip(alike, _draw_batch(generator, section, list(alike.values())), strict=True)
+        yield from (found[number] for number in range(len(batch)))
+
+
+def count_groups_at_once(generator: Generator, section: Reinforcement, orders: Sequence[Order]) -> int:
+    """Return how many of these groups fit into a GPU's free memory together. It is 1 on a CPU."""
+    requests = [
+        Request(seed=0, context=order.context, schedule=order.schedule, scored_scales=section.scales)
+        for order in orders
+    ]
+    images = generator.choose_batch(section.sampling, requests) or 0
+    return max(1, images // (section.pictures_per_prompt * section.completions))
+
+
+def _draw_batch(
+    generator: Generator, section: Reinforcement, orders: Sequence[Order]
+) -> list[tuple[Drawn, list[Image.Image]]]:
+    """Generate and decode the groups of orders that have the same schedule."""
+    count, completions = section.pictures_per_prompt, section.completions
+    requests = [
+        [
+            Request(seed=seed, context=order.context, schedule=order.schedule)
+            for seed in sample_seeds(f"{order.seed}/{order.name}", order.prompt.text, count * completions)
+        ]
+        for order in orders
+    ]
 
     def sample(requests: Sequence[Request]) -> list[ImagePart]:
-        batches = (requests[start : start + size] for start in range(0, len(requests), size))
-        written = (
-            generate_within_memory(generator.transformer, batch, of_images(section.sampling))
-            for batch in batches
-        )
+        size = generator.choose_batch(section.sampling, requests) or section.pictures_per_batch
         try:
-            return [part for documents in written for (part,) in documents if isinstance(part, ImagePart)]
+            documents = generator.sample_tokens(requests, section.sampling, at_once=size)
         except FloatingPointError as error:
             raise UserError(str(error), "training/rl", "Lower reinforcement.learning_rate") from error
+        return [part for (part,) in documents if isinstance(part, ImagePart)]
 
-    parts = sample([replace(request, scored_scales=section.scales) for request in requests[:count]])
-    old_GP = np.array([part.log_probabilities for part in parts])
-    prefixes = [part.targets[: old_GP.shape[1]].tolist() for part in parts]
-    parts += sample([replace(one, prefix=prefixes[n % count]) for n, one in enumerate(requests[count:])])
-    parts = [part for number in range(count) for part in parts[number::count]]
-    (written,) = replace(generator, schedule=order.schedule).decode([parts])
-    codes_GCN = np.stack([part.targets for part in parts]).reshape(count, section.completions, -1)
-    return Drawn(codes_GCN, old_GP), images(written)
+    first = sample([replace(one, scored_scales=section.scales) for own in requests for one in own[:count]])
+    old_BP = np.array([part.log_probabilities for part in first])
+    prefixes = [part.targets[: old_BP.shape[1]].tolist() for part in first]
+    further = sample(
+        [
+            replace(one, prefix=prefixes[group * count + number % count])
+            for group, own in enumerate(requests)
+            for number, one in enumerate(own[count:])
+        ]
+    )
+    rest, groups = count * (completions - 1), []
+    for group in range(len(orders)):
+        parts = first[group * count :][:count] + further[group * rest :][:rest]
+        groups.append([part for number in range(count) for part in parts[number::count]])
+    written = replace(generator, schedule=orders[0].schedule).decode(groups)
+    codes = (np.stack([part.targets for part in parts]).reshape(count, completions, -1) for parts in groups)
+    drawn = map(Drawn, codes, np.split(old_BP, len(orders)))
+    return list(zip(drawn, map(images, written), strict=True))
 
 
 class Panel:

@@ -16,7 +16,7 @@ import numpy as np
 from PIL import Image
 
 from nextscale.jobs.generate.generator import Generator
-from nextscale.jobs.reinforce.groups import draw, order_of
+from nextscale.jobs.reinforce.groups import draw_groups, order_of
 from nextscale.jobs.reinforce.prompts import Prompt
 from nextscale.jobs.reinforce.rewards import Pictures, Score, list_training_rewards
 from nextscale.jobs.reinforce.settings import Reinforcement
@@ -45,18 +45,19 @@ def report_reliability(
         rewards = section.rewards.items()
         return {name: list_training_rewards(one, score(name, prompt, images) or []) for name, one in rewards}
 
-    for place in range(section.reliability_groups):
-        prompt = prompts[place * len(prompts) // section.reliability_groups]
-        order = order_of(generator, prompt, seed, _ROUND, place)
-        drawn, images = draw(generator, section, order)
+    orders = [
+        order_of(generator, prompts[place * len(prompts) // section.reliability_groups], seed, _ROUND, place)
+        for place in range(section.reliability_groups)
+    ]
+    for order, (drawn, images) in zip(orders, draw_groups(generator, section, orders), strict=True):
         copies = {"slightly cropped copies": list(map(_crop_slightly, images))}
         if generator.small_decoder is not None:
             published = replace(generator, small_decoder=None, schedule=order.schedule)
             scales = len(order.schedule.grids) - section.sampling.skipped_scales
             copies["the published decoder's images"] = published.pictures(list(drawn.codes_GCN[:, 0]), scales)
-        original = score_all(prompt, images)
+        original = score_all(order.prompt, images)
         for change, altered in copies.items():
-            for name, values in score_all(prompt, altered).items():
+            for name, values in score_all(order.prompt, altered).items():
                 if (correlation := correlate_ranks(original[name], values)) is not None:
                     correlations[name][change].append(correlation)
     return [f"reward {name}: {_describe(found)}" for name, found in correlations.items()]

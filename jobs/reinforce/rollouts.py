@@ -7,8 +7,9 @@ setups give the same groups.
 
 from __future__ import annotations
 
+import math
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import nullcontext
 from dataclasses import replace
@@ -24,8 +25,17 @@ from nextscale.infra.outputs.manifest import Output
 from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.generate.generator import Ask, Generator
 from nextscale.jobs.generate.output_files import IMAGE_MARK
-from nextscale.jobs.reinforce.actors import Actors, publish
-from nextscale.jobs.reinforce.groups import Group, Order, Panel, draw, order_of, record, recorded
+from nextscale.jobs.reinforce.actors import Actors, Published, SharedBatches, publish
+from nextscale.jobs.reinforce.groups import (
+    Drawn,
+    Group,
+    Order,
+    Panel,
+    draw_groups,
+    order_of,
+    record,
+    recorded,
+)
 from nextscale.jobs.reinforce.judge_identity import addresses, identity, record_judge_urls
 from nextscale.jobs.reinforce.policy import Weights, snapshot, trained, with_weights
 from nextscale.jobs.reinforce.prompts import Prompt, open_picture, read_prompts
@@ -63,6 +73,8 @@ class Rollouts:
         self._threads = ThreadPoolExecutor(
             2 * section.rollout_actors + section.reward_actors * len(section.rewards)
         )
+        self._drawing = ThreadPoolExecutor(max(1, section.rollout_actors))
+        """The threads that wait for batches of several groups, so that scoring never queues behind them."""
         self._weights: dict[int, Weights] = {}
         """Snapshots of the weights at the start of each round, kept while later rounds sample with them."""
         self._ordered: dict[int, list[Future[Group]]] = {}
@@ -168,10 +180,7 @@ class Rollouts:
             found = world.on_first(partial(self._from_actors, number))[mine]
         else:
             with with_weights(model, self._weights[version]) if lag else nullcontext():
-                found = [
-                    self._load_or_create_group(order, version, self._draw)
-                    for order in self._orders(number, mine)
-                ]
+                found = self._from_own_model(list(self._orders(number, mine)), version)
         self._weights.pop(number - lag, None)
         return found
 
@@ -185,9 +194,20 @@ class Rollouts:
         for place, slot in list(enumerate(slots))[share]:
             yield order_of(self._generator, self.prompts[slot.pack], seed, number, place)
 
-    def _draw(self, order: Order) -> Group:
+    def _from_own_model(self, orders: Sequence[Order], version: int) -> list[Group]:
+        """Load the stored groups, and generate, score and store the others."""
+        stored = [recorded(self._task.output, order) for order in orders]
+        missing = [order for order, group in zip(orders, stored, strict=True) if group is None]
+        make = partial(self._score_next, draw_groups(self._generator, self._section, missing))
+        return [
+            group or self._create_group(order, version, make)
+            for order, group in zip(orders, stored, strict=True)
+        ]
+
+    def _score_next(self, rollouts: Iterator[tuple[Drawn, Pictures]], order: Order) -> Group:
+        """Score the next of the rollouts, which answers `order`. A batch's first group gets its time."""
         start = time.monotonic()
-        drawn, pictures = draw(self._generator, self._section, order)
+        drawn, pictures = next(rollouts)
         middle = time.monotonic()
         group = self._panel.judge(order, drawn, lambda name: self._score(name, order.prompt, pictures))
         seconds = {"rollout": middle - start, "reward": time.monotonic() - middle}
@@ -205,17 +225,34 @@ class Rollouts:
                 start, version = time.monotonic(), max(0, ahead - section.lag)
                 weights = publish(self._weights[version], version * section.updates)
                 self.sync_seconds += time.monotonic() - start
-                make = partial(self._actors.group, weights=weights)
+                orders = list(self._orders(ahead))
+                shared = self._submit_shared_batches(self._actors, orders, weights)
+                make = partial(self._actors.group, weights=weights, shared=shared)
                 self._ordered[ahead] = [
-                    self._threads.submit(self._load_or_create_group, order, version, make)
-                    for order in self._orders(ahead)
+                    self._threads.submit(self._load_or_create_group, order, version, make) for order in orders
                 ]
         return [group.result() for group in self._ordered.pop(number)]
 
+    def _submit_shared_batches(
+        self, actors: Actors, orders: Sequence[Order], weights: Published
+    ) -> SharedBatches:
+        """Divide the groups that are not stored among the actors, if an actor can take several at once."""
+        if (most := actors.count_groups_at_once(orders)) == 1:
+            return {}
+        missing = [order for order in orders if recorded(self._task.output, order) is None]
+        size = max(1, min(most, math.ceil(len(missing) / self._section.rollout_actors)))
+        shared: SharedBatches = {}
+        for start in range(0, len(missing), size):
+            batch = missing[start : start + size]
+            future = self._drawing.submit(actors.draw_together, batch, weights)
+            shared |= {order.name: future for order in batch}
+        return shared
+
     def _load_or_create_group(self, order: Order, version: int, make: Callable[[Order], Group]) -> Group:
         """Load the scored GRPO group that `order` requests. If none is stored, `make` and store it."""
-        if group := recorded(self._task.output, order):
-            return group
+        return recorded(self._task.output, order) or self._create_group(order, version, make)
+
+    def _create_group(self, order: Order, version: int, make: Callable[[Order], Group]) -> Group:
         group = make(order)
         try:
             record(self._task.output, group, version * self._section.updates)
@@ -243,4 +280,5 @@ class Rollouts:
         self._judges.clear()  # this ends the plug-ins' processes
         if self._actors:
             self._actors.close()
+        self._drawing.shutdown(cancel_futures=True)
         self._threads.shutdown(cancel_futures=True)

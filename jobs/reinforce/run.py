@@ -13,7 +13,7 @@ from collections import Counter
 from collections.abc import Generator, Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass, replace
-from functools import partial
+from functools import partial, reduce
 from itertools import chain, islice
 
 import numpy as np
@@ -34,7 +34,8 @@ from nextscale.jobs.common.fingerprints.places import as_compared
 from nextscale.jobs.common.media.tensors import computing_on
 from nextscale.jobs.common.vlm.settings import SPEED_ONLY
 from nextscale.jobs.generate.generator import of_images
-from nextscale.jobs.reinforce.groups import Group, Order, draw, order_of
+from nextscale.jobs.reinforce.groups import Group, Order, draw_groups, order_of
+from nextscale.jobs.reinforce.micro_batches import count_merged_groups
 from nextscale.jobs.reinforce.policy import start_generator, start_policy, trained, with_weights
 from nextscale.jobs.reinforce.prompts import Prompt
 from nextscale.jobs.reinforce.rollouts import Rollouts
@@ -54,10 +55,11 @@ from nextscale.jobs.train.publish import REWARD, Row, commit_training, finish_tr
 from nextscale.jobs.train.run import how_to_compute
 from nextscale.jobs.train.tensor_shards import NamedTensor
 from nextscale.jobs.train.world import Ending, SharedError, World
-from nextscale.model.grpo import Objective, PolicyLoss, combined_advantages, policy_loss
+from nextscale.model.grpo import Objective, PolicyLoss, add_losses, combined_advantages, policy_loss
 from nextscale.model.hub import PIN
+from nextscale.model.portable_ops import copy_to_device
 from nextscale.model.transformer.adapter import adapted
-from nextscale.model.transformer.layout import PackedBatch, scale_weights
+from nextscale.model.transformer.layout import PackedBatch, Part, scale_weights
 from nextscale.model.transformer.loss import LossReport
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.scoring import code_log_probabilities
@@ -128,11 +130,43 @@ class Batch:
     old_BP: Tensor
     advantages_B: Tensor
     mask_BP: Tensor
+    contexts: tuple[tuple[Part, ...], ...] = ()
+    """The context of each sample, if the batch joins several prompts. `order` is then the first prompt's."""
 
     def to(self, device: torch.device) -> Batch:
         """Return a copy of the batch with its tensors on the given device."""
-        tensors = (one.to(device) for one in (self.old_BP, self.advantages_B, self.mask_BP))
-        return Batch(self.order, self.codes_BN, *tensors)
+        tensors = (copy_to_device(one, device) for one in (self.old_BP, self.advantages_B, self.mask_BP))
+        old_BP, advantages_B, mask_BP = tensors
+        return replace(self, old_BP=old_BP, advantages_B=advantages_B, mask_BP=mask_BP)
+
+
+@dataclass(frozen=True)
+class _MergedBatch:
+    """A micro-batch with the samples of several prompts, as one `Batch` for each schedule."""
+
+    batches: tuple[Batch, ...]
+
+    @classmethod
+    def of(cls, batches: Sequence[Batch]) -> _MergedBatch:
+        """Join the batches that have the same schedule."""
+        joined = []
+        for schedule in dict.fromkeys(batch.order.schedule for batch in batches):
+            own = [batch for batch in batches if batch.order.schedule == schedule]
+            joined.append(
+                Batch(
+                    own[0].order,
+                    np.concatenate([batch.codes_BN for batch in own]),
+                    torch.cat([batch.old_BP for batch in own]),
+                    torch.cat([batch.advantages_B for batch in own]),
+                    torch.cat([batch.mask_BP for batch in own]),
+                    tuple(batch.order.context for batch in own for _ in batch.codes_BN),
+                )
+            )
+        return cls(tuple(joined))
+
+    def to(self, device: torch.device) -> _MergedBatch:
+        """Return a copy with its tensors on the given device."""
+        return _MergedBatch(tuple(batch.to(device) for batch in self.batches))
 
 
 def advantages_of(group: Group, section: Reinforcement) -> Tensor:
@@ -185,6 +219,8 @@ class _Trainer:
         }
         is_alone = world.size == 1 and world.device.type == "cpu"
         groups = math.ceil(section.prompts_per_step / world.size)
+        self._merged = count_merged_groups(world, self._generator, section, groups)
+        groups = math.ceil(groups / self._merged)
         # DeepSpeed needs every process to run the same number of micro-batches in every step.
         self._batches = (
             1 if is_alone else groups * math.ceil(section.pictures_per_prompt / section.pictures_per_batch)
@@ -245,12 +281,15 @@ class _Trainer:
         section, start = self._section, time.monotonic()
         batches = [batch for group in data for batch in batches_of(group, section)]
         codes = float(self._world.sum(torch.tensor(sum(int(batch.mask_BP.sum()) for batch in batches))))
-        batches += [self._empty_batch()] * (self._batches - len(batches))
+        merged: list[Batch | _MergedBatch] = [*batches]
+        if (size := self._merged) > 1:
+            merged = [_MergedBatch.of(batches[n : n + size]) for n in range(0, len(batches), size)]
+        merged += [self._empty_batch()] * (self._batches - len(merged))
         # Without a gradient, use a rate of 0, because momentum would still move the weights.
         rate = self._rate(step) if codes else 0.0
         # The adapter must also be active while checkpointed layers are recomputed in the backward pass.
         with adapted(self._generator.transformer):
-            reports, norm = self._engine.update(batches, max(1.0, codes), rate, most_norm)
+            reports, norm = self._engine.update(merged, max(1.0, codes), rate, most_norm)
         self._seconds = {"update": time.monotonic() - start}
         row = {"step": step + 1, "learning_rate": rate, "gradient_norm": norm} | self._update_metrics(
             reports, codes
@@ -273,10 +312,13 @@ class _Trainer:
             Order(0, 0, 0, Prompt(""), (), schedule), codes_1N, zeros_1P, torch.zeros(1), zeros_1P.bool()
         )
 
-    def _loss(self, model: NextScaleTransformer, batch: Batch) -> PolicyLoss:
-        """Compute the GRPO loss on a micro-batch of one prompt's samples."""
+    def _loss(self, model: NextScaleTransformer, batch: Batch | _MergedBatch) -> PolicyLoss:
+        """Compute the GRPO loss on a micro-batch."""
+        if isinstance(batch, _MergedBatch):
+            return reduce(add_losses, (self._loss(model, one) for one in batch.batches))
         section, schedule = self._section, batch.order.schedule
-        lengths, contexts = schedule.lengths[: section.scales], [batch.order.context] * len(batch.codes_BN)
+        lengths = schedule.lengths[: section.scales]
+        contexts = batch.contexts or [batch.order.context] * len(batch.codes_BN)
         scored = contexts, batch.codes_BN, schedule, of_images(section.sampling), len(lengths)
         new_BPV = code_log_probabilities(model, *scored, self._multiple or 1)
         reference_BPV = None
@@ -284,14 +326,14 @@ class _Trainer:
             with torch.no_grad(), adapted(model, on=False):
                 reference_BPV = code_log_probabilities(self._reference, *scored, self._multiple or 1)
         weights_K = scale_weights(schedule, section.scale_reweight)[: len(lengths)]
+        # Scale the weights to a mean of 1 per code, so that `kl_weight` means the same at every resolution.
+        weights_K = weights_K / np.average(weights_K, weights=lengths)
         return policy_loss(
             new_BPV,
-            torch.tensor(batch.codes_BN[:, : sum(lengths)], device=new_BPV.device),
+            copy_to_device(torch.tensor(batch.codes_BN[:, : sum(lengths)]), new_BPV.device),
             batch.old_BP,
             batch.advantages_B,
-            # Scale the weights to a mean of 1 per code, so that `kl_weight` means the same at every
-            # resolution.
-            new_BPV.new_tensor(weights_K / np.average(weights_K, weights=lengths)),
+            copy_to_device(torch.tensor(weights_K, dtype=new_BPV.dtype), new_BPV.device),
             lengths,
             Objective(section.ratio, section.clip, section.kl_weight, section.kl),
             reference_BPV,
@@ -388,11 +430,11 @@ class _Trainer:
         else:
             first = trained(start_policy(self._task, dtype=generator.transformer.lm_head.weight.dtype))
         with with_weights(generator.transformer, first):
-            before = [draw(generator, section, order)[1] for order in orders]
+            before = [images for _, images in draw_groups(generator, section, orders)]
         rows = []
-        for order, old in zip(orders, before, strict=True):
+        for order, old, (_, new) in zip(orders, before, draw_groups(generator, section, orders), strict=True):
             gap = Image.new("RGB", (1, 1), PAPER)
-            row = [*old, gap, *draw(generator, section, order)[1]]
+            row = [*old, gap, *new]
             rows.append(SampleRow(order.prompt.text, row, [None] * len(row)))
         return sample_grid(rows, title="The same seeds before (left) and after (right)")
 

@@ -146,6 +146,34 @@ def test_rollouts_may_skip_scales_but_none_that_are_learnt() -> None:
         rollouts.prepare()
 
 
+def test_an_actor_that_takes_several_groups_at_once_gives_the_same_groups(
+    monkeypatch: pytest.MonkeyPatch, tmp_path: Path
+) -> None:
+    generator, shared, draw_together = learnt(), list[int](), Actors.draw_together
+
+    def note(actors: Actors, orders: list[Any], weights: Any) -> Any:
+        shared.append(len(orders))
+        return draw_together(actors, orders, weights)
+
+    def roll_out(name: str, actors: int, prompts: int) -> list[Group]:
+        task = task_with(rollout_actors=actors, prompts_per_step=prompts, pictures_per_prompt=2)
+        with closing(Rollouts(ALONE, replace(task, output=str(tmp_path / name)), generator)) as rollouts:
+            rollouts.prompts = [PROMPT]
+            return rollouts.groups(0)
+
+    # Only a GPU takes several groups, and an actor cannot have the pretend GPU.
+    monkeypatch.setattr(Actors, "count_groups_at_once", lambda *_: 2)
+    monkeypatch.setattr(Actors, "draw_together", note)
+    roll_out("actors", 0, 1)  # This stores the first group.
+    found, expected = roll_out("actors", 1, 4), roll_out("alone", 0, 4)
+    assert shared == [2, 1]
+    assert [bool(group.seconds) for group in found] == [False, True, True, True]
+    for group, right in zip(found, expected, strict=True):
+        assert np.array_equal(group.drawn.codes_GCN, right.drawn.codes_GCN)
+        np.testing.assert_equal(group.rewards_GC, right.rewards_GC)
+    assert len({group.drawn.codes_GCN.tobytes() for group in found}) == 4
+
+
 def test_a_pretended_gpu_draws_the_same_group() -> None:
     generator, section = learnt(), SECTION.model_copy(update={"completions": 2, "pictures_per_prompt": 2})
     order, weights = order_of(generator, PROMPT, 0), snapshot(generator.transformer)

@@ -11,8 +11,10 @@ import pytest
 from PIL import Image
 from scipy import stats
 from small_project import small_recipe
+from tests.jobs.generate.batches import generated_batches, max_difference
 from tests.jobs.reinforce.reward_server import Judge, brightness, scores
 from tests.jobs.support import LEVEL, KilledError
+from tests.model.pretend_gpu import pretend_gpu
 
 from nextscale.assets.checks import Published
 from nextscale.assets.stage_result import StageResult
@@ -43,7 +45,9 @@ def section_of(judge: Judge, **changes: Any) -> Reinforcement:
 
 @pytest.fixture
 def compare(models: tuple[str, str], judge: Judge, tmp_path: Path) -> Callable[..., Manifest]:
-    def call(name: str, after: object, report: SilentReporter | None = None, **changes: Any) -> Manifest:
+    def call(
+        name: str, after: object, report: SilentReporter | None = None, gpus: int = 0, **changes: Any
+    ) -> Manifest:
         section = section_of(judge, **changes)
         training = ReinforceSettings(reinforcement=section, level=LEVEL, model=Model(preset="tiny"))
         before, decoder = models
@@ -59,7 +63,7 @@ def compare(models: tuple[str, str], judge: Judge, tmp_path: Path) -> Callable[.
             settings=CompareSettings(
                 training=training, training_seed=0, samples=SAMPLES, sampling=section.sampling
             ),
-            resources=Resources(gpus=0),
+            resources=Resources(gpus=gpus),
         )
         return run(spec, report or SilentReporter())
 
@@ -215,3 +219,14 @@ def test_the_summary_names_the_earlier_model_only_if_the_judge_got_clearly_worse
     assert f"--stage {stage} -o out.png" in brief["worse"][-1]
     assert "taste rose, " in brief["better"][0]
     assert "taste" in brief["level"][0].partition("no clear change in ")[2]
+
+
+def test_a_gpu_generates_each_side_in_one_batch(
+    compare: Callable[..., Manifest], models: tuple[str, str], tmp_path: Path
+) -> None:
+    with generated_batches() as on_cpu:
+        compare("cpu", models[0])
+    with pretend_gpu(capability=(6, 1)), generated_batches() as on_gpu:  # This card computes in fp32.
+        compare("gpu", models[0], gpus=1)
+    assert (on_cpu, on_gpu) == ([8, 2, 8, 2], [SAMPLES, SAMPLES])
+    assert max_difference(tmp_path / "cpu/data", tmp_path / "gpu/data") <= 1
