@@ -104,13 +104,14 @@ def run(spec: JobSpec[InContextSettings], report: Reporter) -> Manifest:
     pending = [case for case in cases if case.name not in done]
     on_gpu = load().choose_batch(settings.sampling) if pending else None
     for batch in merge_units(pending, lambda case: 3 if case.other else 2, on_gpu):
-        asked = [_build_requests(case, load(), spec.seed) for case in batch]
+        seeds = [sample_seeds(spec.seed, case.name, 1)[0] for case in batch]
+        asked = [_build_requests(case, load(), seed) for case, seed in zip(batch, seeds, strict=True)]
         written = iter(
             load().complete_each([one for own in asked for one in own.values()], settings.sampling)
         )
-        for case, own in zip(batch, asked, strict=True):
+        for case, seed, own in zip(batch, seeds, asked, strict=True):
             answers = {condition: images(next(written))[0] for condition in own}
-            done[case.name] = _score_answers(case, answers, load().schedules, own[OWN].seed, output)
+            done[case.name] = _score_answers(case, answers, load().schedules, seed, output)
             report.progress(sum(case.name in done for case in cases), len(cases), "queries")
     receipts = [done[case.name] for case in cases]
     rows = [row for receipt in receipts for row in receipt.metadata["rows"]]
@@ -158,7 +159,7 @@ def _control(query: Row, pool: Sequence[Row], seed: int) -> Row | None:
     return None
 
 
-def _build_requests(case: _Case, generator: Generator, job_seed: int) -> dict[str, Request]:
+def _build_requests(case: _Case, generator: Generator, seed: int) -> dict[str, Request]:
     """Encode an in-context edit with its own examples, with none, and with others, keyed by the condition."""
     parts = parts_of(*case.own)
     examples, query = parts[:-_QUERY_SEGMENTS], parts[-_QUERY_SEGMENTS:-1]
@@ -166,7 +167,6 @@ def _build_requests(case: _Case, generator: Generator, job_seed: int) -> dict[st
     contexts = {OWN: examples, NONE: []}
     if case.other:
         contexts[OTHER] = parts_of(*case.other)[:-_QUERY_SEGMENTS]
-    (seed,) = sample_seeds(job_seed, case.name, 1)
     return {
         condition: generator.request(generator.read([[*shown, *query]], "picture"), seed, "picture", 0, 1)
         for condition, shown in contexts.items()

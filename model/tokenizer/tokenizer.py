@@ -301,7 +301,7 @@ class ImageTokenizer(nn.Module):
             load_networks(tokenizer, name, device, dtype)
             allocate(tokenizer, device)
             tokenizer.code_use.zero_()
-        # Finding the extremes is much faster than checking each value. Stacking them makes one wait for a GPU.
+        # Finding the extremes is much faster than checking each value. One check is one wait for a GPU.
         extremes = {name: value.aminmax() for name, value in tokenizer.state_dict().items()}
         is_finite = torch.stack([one for pair in extremes.values() for one in pair]).view(-1, 2).isfinite()
         if not is_finite.all():

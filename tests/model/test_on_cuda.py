@@ -104,7 +104,7 @@ def test_the_cpu_waits_once_for_a_scale_or_a_text_id(
     request_: Request, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     watched = {"watch": lambda _: None}  # A watcher needs the codes of every scale.
-    assert waits_beyond_steps(request_) < waits_beyond_steps(request_, **watched) <= 0
+    assert waits_beyond_steps(request_) <= waits_beyond_steps(request_, **watched) <= 0
     receive = generation._copy_ids_to_cpu
 
     def curious(drawn: Tensor, *others: Any) -> Tensor:

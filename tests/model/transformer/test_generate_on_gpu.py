@@ -1,4 +1,4 @@
-"""Generation on a GPU takes shortcuts that change neither the samples nor grow with the batch."""
+"""Generation on a GPU gives the samples of a CPU, and its launches do not grow with the batch."""
 
 from __future__ import annotations
 
@@ -53,8 +53,10 @@ def test_a_batch_on_a_gpu_gives_each_seed_the_sample_that_it_has_alone_on_a_cpu(
     expected = [generate(model, [request], sampling)[0] for request in REQUESTS]
     with pretend_gpu():
         found = generate(model.to("cuda"), REQUESTS, sampling)
+        watched = generate(model, REQUESTS[:2], sampling, watch=lambda _: None)  # with the codes on the CPU
         (other,) = generate(model, [replace(REQUESTS[0], seed=9)], sampling)
     assert list(map(describe, found)) == list(map(describe, expected))
+    assert list(map(describe, watched)) == list(map(describe, expected[:2]))
     for (new,), (old,) in zip(found[:2], expected[:2], strict=True):
         np.testing.assert_allclose(new.log_probabilities, old.log_probabilities, atol=1e-4)
     assert found[2][0].log_probabilities is None

@@ -6,8 +6,11 @@ from hashlib import sha256
 
 import numpy as np
 import pytest
+import torch
 from PIL import Image
-from support import LEVEL, commit, iter_documents
+from support import LEVEL, NARROW_MODEL, commit, iter_documents, publish_tokenizer, publish_transformer
+from tests.jobs.generate.batches import generated_batches, max_difference
+from tests.model.pretend_gpu import pretend_gpu
 
 from nextscale.assets.checks import Published
 from nextscale.assets.graph import job_assets
@@ -119,22 +122,31 @@ def test_by_task_every_pair_keeps_its_instruction_and_a_resumed_run_is_the_same(
 def evaluate(composed, folder, monkeypatch, reads_examples, held_out=0.5):
     """With a model that repeats the shift of the first example, or one that ignores it."""
 
-    def complete(_self, requests, *_):
-        *examples, query = [part for part in requests[0] if not isinstance(part, str)]
+    def complete(request):
+        *examples, query = [part for part in request if not isinstance(part, str)]
         shift = gray(examples[1]) - gray(examples[0]) if examples and reads_examples else 0
-        return [[query.point(lambda value: value + shift)]]
+        return [query.point(lambda value: value + shift)]
 
     kind, schedules = evaluation.Generator, LEVEL.schedules()
     monkeypatch.setattr(kind, "load", lambda *_, **__: kind(None, None, None, schedules, schedules[0], ""))
     monkeypatch.setattr(kind, "read", lambda _self, turns, _mode: turns[0])
     monkeypatch.setattr(kind, "request", lambda _self, context, *_: context)
-    monkeypatch.setattr(kind, "complete", complete)
+    monkeypatch.setattr(kind, "choose_batch", lambda *_: None)
+    monkeypatch.setattr(kind, "complete_each", lambda _self, requests, _: map(complete, requests))
+    return run_evaluation(composed, folder, held_out)
+
+
+def run_evaluation(composed, folder, held_out, transformer="", tokenizer=""):
     model = Model(preset="tiny")
     spec = JobSpec(
         asset="evaluation/sft/in_context",
         fingerprint="f",
         output=str(folder),
-        inputs={"in_context/composed": [composed[1].folder], "training/sft": [""], "tokenizer/decoder": [""]},
+        inputs={
+            "in_context/composed": [composed[1].folder],
+            "training/sft": [transformer],
+            "tokenizer/decoder": [tokenizer],
+        },
         settings=InContextSettings(
             queries=99, held_out=held_out, sampling=Sampling(), level=LEVEL, model=model
         ),
@@ -151,6 +163,21 @@ def test_the_control_tells_a_model_that_reads_examples_from_one_that_does_not(
     assert reads["error"]["own examples"] == 0 < reads["error"]["other examples"]
     assert len(set(ignores["error"].values())) == 1
     assert evaluate(composed, tmp_path / "none", monkeypatch, True, held_out=0)["queries"] == 0
+
+
+def test_a_gpu_answers_all_queries_and_conditions_in_one_batch(composed, tmp_path):
+    torch.manual_seed(0)
+    models = (
+        publish_transformer(tmp_path / "model", model=NARROW_MODEL),
+        publish_tokenizer(tmp_path / "codes"),
+    )
+    with generated_batches() as on_cpu:
+        queries = run_evaluation(composed, tmp_path / "cpu", 0.3, *models)["queries"]
+    with pretend_gpu(capability=(6, 1)), generated_batches() as on_gpu:  # This card computes in fp32.
+        run_evaluation(composed, tmp_path / "gpu", 0.3, *models)
+    assert queries > 1
+    assert (on_cpu, on_gpu) == ([1] * 3 * queries, [3 * queries])
+    assert max_difference(tmp_path / "cpu/data", tmp_path / "gpu/data") <= 1
 
 
 def test_the_recipe_gets_tokens_and_an_evaluation_only_if_it_asks():
