@@ -34,11 +34,11 @@ _HALVES = {"fp16": torch.float16, "bf16": torch.bfloat16}
 _PRODUCTS = {torch.ops.aten.convolution.default, torch.ops.aten.addmm.default, torch.ops.aten.mm.default}
 
 
-class _TensorCores(TorchDispatchMode):
+class _TensorCores(TorchDispatchMode):  # type: ignore[no-untyped-call]
     """A context that sums products in fp32, and records the largest magnitude of any fp32 result."""
 
     def __init__(self) -> None:
-        super().__init__()
+        super().__init__()  # type: ignore[no-untyped-call]
         self.largest = 0.0
 
     def __torch_dispatch__(self, operator: Any, _types: Any, args: Any = (), kwargs: Any = None) -> Any:
