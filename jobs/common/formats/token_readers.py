@@ -23,6 +23,7 @@ import pyarrow.parquet as pq
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
+from nextscale.infra.hardware.loader_memory import choose_cache_bytes
 from nextscale.infra.outputs.manifest import read_files
 from nextscale.jobs.common.formats.schemas import (
     DocumentTokens,
@@ -34,7 +35,7 @@ from nextscale.jobs.common.formats.schemas import (
 from nextscale.model.scales import ScaleSchedule
 
 HELD_GROUPS = 64
-"""The number of decoded row groups that a reader caches: about 100 MB with packs of 18,000 tokens."""
+"""The maximum number of decoded row groups that a reader caches. `choose_cache_bytes` limits their size."""
 
 HELD_FOOTERS = 64
 """The number of Parquet footers that a reader caches. A stage can have hundreds of thousands of files."""
@@ -62,7 +63,12 @@ class Reader(Generic[Item]):
         self._ends = np.cumsum(np.concatenate([np.empty(0, np.int64), *rows]))
         self._noun, self._columns, self._to_item = noun, columns, to_item
         self._footers: OrderedDict[int, pq.FileMetaData] = OrderedDict()
-        self._held: OrderedDict[tuple[int, int], list[dict[str, Any]]] = OrderedDict()
+        self._held: OrderedDict[tuple[int, int], pa.Table] = OrderedDict()
+        self._held_bytes, self._max_held_bytes = 0, choose_cache_bytes()
+
+    def __getstate__(self) -> dict[str, Any]:
+        # Each loader process would otherwise receive a copy of the cache.
+        return vars(self) | {"_held": OrderedDict(), "_held_bytes": 0}
 
     def __len__(self) -> int:
         return int(self._ends[-1]) if len(self._ends) else 0
@@ -79,7 +85,7 @@ class Reader(Generic[Item]):
         with damage_named(f"{self._noun} {number}", self._uri(file)):
             while row >= (rows := self._footer(file).row_group(group).num_rows):
                 row, group = row - rows, group + 1
-            return self._to_item(self._group(file, group)[row])
+            return self._to_item(self._group(file, group).slice(row, 1).to_pylist()[0])
 
     def schedules(self, number: int | None = None) -> dict[str, ScaleSchedule]:
         """Return the scale schedules of the file that holds item `number`, keyed by name.
@@ -122,14 +128,16 @@ class Reader(Generic[Item]):
         self._footers.move_to_end(file)
         return self._footers[file]
 
-    def _group(self, file: int, group: int) -> list[dict[str, Any]]:
+    def _group(self, file: int, group: int) -> pa.Table:
+        """Read a row group through the cache, which keeps the latest group even if it exceeds the limit."""
         key = (file, group)
         if key not in self._held:
             with storage.open_input(self._uri(file)) as stream:
                 parquet = pq.ParquetFile(stream, metadata=self._footer(file))
-                self._held[key] = parquet.read_row_group(group, columns=self._columns).to_pylist()
-            if len(self._held) > HELD_GROUPS:
-                self._held.popitem(last=False)
+                self._held[key] = parquet.read_row_group(group, columns=self._columns, use_threads=False)
+            self._held_bytes += self._held[key].get_total_buffer_size()
+            while len(self._held) > (1 if self._held_bytes > self._max_held_bytes else HELD_GROUPS):
+                self._held_bytes -= self._held.popitem(last=False)[1].get_total_buffer_size()
         self._held.move_to_end(key)
         return self._held[key]
 

@@ -20,9 +20,10 @@ from torch import nn
 from nextscale.infra.config.inference import Inference
 from nextscale.infra.errors import UserError
 from nextscale.infra.hardware.freed_memory import release_freed_memory
+from nextscale.infra.hardware.gpu_reservation import is_worker_without_gpu
 from nextscale.infra.hardware.out_of_memory import explain_out_of_memory, is_out_of_memory
 from nextscale.infra.job import JobSpec
-from nextscale.jobs.common.media.tensors import computing_on
+from nextscale.jobs.common.media.tensors import compute_dtype, computing_on
 from nextscale.jobs.common.runtime.cpu_networks import convert_to_bf16, convert_tokenizer
 from nextscale.jobs.common.runtime.decoding import AnyImage, prepare_ahead
 
@@ -38,9 +39,35 @@ PIXELS_AT_ONCE = 2**20
 
 _RESUMES = "then run again: finished work is kept"
 
+_USABLE_FRACTION = 0.8
+"""The fraction of a GPU's free memory that a batch is planned to take. The rest is for fragmentation."""
+
 
 def _unchanged(value: Any) -> Any:
     return value
+
+
+def can_use_gpu() -> bool:
+    """Return whether this process may compute on a GPU. In a Ray worker, Ray must have given it the GPU."""
+    return not is_worker_without_gpu() and torch.cuda.is_available()
+
+
+def resolve_device(requested: str, setting: str) -> str:
+    """Convert a device setting, which is `auto`, `cpu` or `cuda`, to the device that this process uses.
+
+    Args:
+        requested: the value of the setting.
+        setting: the setting's recipe key, for the error message.
+
+    Raises:
+        UserError: `cuda` is requested, and this process has no GPU.
+    """
+    if requested != "cpu" and can_use_gpu():
+        return "cuda"
+    if requested == "cuda":
+        what = "Ray has given this worker no GPU" if is_worker_without_gpu() else "torch finds no GPU"
+        raise UserError(what, setting, "Set it to cpu, or see `nextscale doctor` for the reason")
+    return "cpu"
 
 
 @dataclass
@@ -77,7 +104,7 @@ class Runner:
     def of(cls, spec: JobSpec[Any]) -> Runner:
         """Build the runner for a job. It uses a GPU if the job has reserved one and CUDA is available."""
         may_use_gpu = spec.resources.gpus != 0 and spec.inference.device != "cpu"
-        return cls("cuda" if may_use_gpu and torch.cuda.is_available() else "cpu", spec.inference)
+        return cls("cuda" if may_use_gpu and can_use_gpu() else "cpu", spec.inference)
 
     @classmethod
     def capped(cls, section: str, device: str, gpus_per_worker: float, settings: Inference) -> Runner:
@@ -93,6 +120,24 @@ class Runner:
         """Whether the device is a GPU."""
         return self.device != "cpu"
 
+    def choose_dtype(self, allow_fp16: bool = False) -> torch.dtype:
+        """Return the dtype in which a network multiplies matrices on this device, as the recipe asks.
+
+        Args:
+            allow_fp16: whether the network is safe in fp16, which `auto` then chooses on a GPU without bf16.
+                The caller must check that the network's output is finite.
+
+        Raises:
+            UserError: the recipe requires bfloat16, and the GPU does not support it.
+        """
+        precision = self.settings.precision
+        if precision == "fp32" or not self.on_gpu:
+            return torch.bfloat16 if precision == "bf16" else torch.float32
+        dtype = compute_dtype(torch.device(self.device), allow_fp16)
+        if precision == "bf16" and dtype != torch.bfloat16:
+            raise UserError("this GPU has no bf16", "inference.precision", "Set it to auto or fp32")
+        return dtype
+
     @cached_property
     def in_bf16(self) -> bool:
         """Whether matrix multiplications run in bfloat16. Sums and norms are computed in float32.
@@ -100,13 +145,7 @@ class Runner:
         Raises:
             UserError: the recipe requires bfloat16, and the GPU does not support it.
         """
-        precision = self.settings.precision
-        if precision == "fp32" or not self.on_gpu:
-            return precision == "bf16"
-        has_bf16: bool = torch.cuda.is_bf16_supported(including_emulation=False)
-        if precision == "bf16" and not has_bf16:
-            raise UserError("this GPU has no bf16", "inference.precision", "Set it to auto or fp32")
-        return has_bf16
+        return self.choose_dtype() == torch.bfloat16
 
     @property
     def uses_fast_kernels(self) -> bool:
@@ -115,13 +154,8 @@ class Runner:
 
     @property
     def weight_dtype(self) -> torch.dtype:
-        """The dtype for a network that runs without autocast to save memory, such as a language model.
-
-        A GPU always uses half precision.
-        """
-        if self.on_gpu:
-            return torch.bfloat16 if torch.cuda.is_bf16_supported() else torch.float16
-        return torch.bfloat16 if self.in_bf16 else torch.float32
+        """The dtype for a network that is safe in fp16 and runs without autocast to save memory."""
+        return self.choose_dtype(allow_fp16=True)
 
     def prepare_network(self, network: M) -> M:
         """Move a frozen network to the device, and convert it in place to the fastest form that is allowed.
@@ -138,21 +172,29 @@ class Runner:
         return network
 
     def prepare_tokenizer(self, tokenizer: ImageTokenizer) -> ImageTokenizer:
-        """Move an image tokenizer to the device and, on a CPU, convert it to bf16 or to faster convolutions.
+        """Move an image tokenizer to the device, and convert it in place to the fastest form that is allowed.
 
-        The tokenizer needs no autocast on a CPU. It must not be trained or saved afterwards.
+        A CPU uses bf16 or faster convolutions. A GPU without bf16 runs a published autoencoder in fp16 if
+        that is safe. These forms need no autocast. The tokenizer must not be trained or saved afterwards.
 
         Raises:
             UserError: memory ran out.
         """
+        from nextscale.jobs.common.runtime.fp16_networks import convert_to_fp16, is_safe_in_fp16
+
         with self.loading():
             tokenizer.to(self.device)
             if not self.on_gpu:
                 convert_tokenizer(tokenizer, self.in_bf16, self.uses_fast_kernels)
+            elif is_safe_in_fp16(tokenizer.config.autoencoder) and self.weight_dtype == torch.float16:
+                convert_to_fp16(tokenizer)
         return tokenizer
 
     def autocast(self) -> torch.autocast:
-        """Return the context in which a prepared network computes in the runner's precision."""
+        """Return the context in which a prepared network computes in the runner's precision.
+
+        The context never turns on fp16, because it cannot know whether the network is safe in fp16.
+        """
         return torch.autocast(torch.device(self.device).type, torch.bfloat16, enabled=self.in_bf16)
 
     def map_images(self, work: Callable[[T], R], images: Sequence[T], pixels: int) -> Iterator[R]:
@@ -200,6 +242,14 @@ class Runner:
         """Return the current batch size for a network on this device."""
         usual = network.gpu_batch if self.on_gpu else network.cpu_batch
         return network.fitting or self.settings.batch_size or min(usual, self.largest_batch or usual)
+
+    def read_free_bytes(self) -> int:
+        """Return the GPU memory that a batch may take now, within this worker's fraction of the GPU."""
+        free, total = torch.cuda.mem_get_info(self.device)
+        allocated = torch.cuda.memory_allocated(self.device)
+        cached = torch.cuda.memory_reserved(self.device) - allocated
+        own = min(free + cached, total * self.settings.gpus_per_worker - allocated)
+        return max(0, int(_USABLE_FRACTION * own))
 
     def over_images(self, images: Iterable[AnyImage], *networks: Network) -> list[list[Any]]:
         """Run several networks over images, and return a list of per-image results for each network.

@@ -8,6 +8,7 @@ import pickle
 import signal
 import threading
 from collections.abc import Callable, Generator, Iterable
+from itertools import chain, islice
 from typing import Any, TypeVar
 
 import torch
@@ -15,24 +16,31 @@ from torch import Tensor
 from torch.utils.data import DataLoader, Dataset
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.hardware.loader_memory import count_fitting_loaders, count_local_trainers
+from nextscale.infra.hardware.machines import count_cores
+from nextscale.jobs.common.runtime.batch_runner import can_use_gpu
 
 T = TypeVar("T")
 R = TypeVar("R")
 
 MOST_WORKERS = 16
 
+_COPIES_PER_WORKER = 4
+"""The results that one worker accounts for: two that wait, and one that it holds both built and pickled."""
+
 
 def load_ahead(load: Callable[[T], R], items: Iterable[T], workers: int) -> Generator[R, None, None]:
     """Yield `load(item)` for each item in order, with worker processes loading up to two items each ahead.
 
-    If there is a GPU, tensors are returned in pinned memory.
+    If this process has a GPU, tensors are returned in pinned memory.
 
     Args:
         load: a pure module-level function, or a method of a small object. It is pickled, as are the items and
             the results.
         items: the items to load. This process iterates over them shortly before they are loaded.
-        workers: the number of worker processes, which take seconds to start. With 0, this process loads each
-            item when it is requested.
+        workers: the number of worker processes, which take seconds to start. Fewer are started if results of
+            the first one's size would not fit in memory. With 0, this process loads each item when it is
+            requested.
 
     Raises:
         UserError: `load` raised it.
@@ -40,6 +48,11 @@ def load_ahead(load: Callable[[T], R], items: Iterable[T], workers: int) -> Gene
     if workers == 0:
         yield from map(load, items)
         return
+    remaining = iter(items)
+    first = list(islice(remaining, 1))
+    if first and workers > 1:
+        result_bytes = len(pickle.dumps(load(first[0]), pickle.HIGHEST_PROTOCOL))
+        workers = min(workers, count_fitting_loaders(_COPIES_PER_WORKER * result_bytes))
     # Ray, gRPC, OpenMP and CUDA have threads that do not survive a fork. The fork server has no such threads,
     # and has already imported the modules that the workers need.
     context = multiprocessing.get_context("forkserver")
@@ -47,10 +60,10 @@ def load_ahead(load: Callable[[T], R], items: Iterable[T], workers: int) -> Gene
     loader = DataLoader(
         _FunctionDataset(load),
         batch_size=None,
-        sampler=items,
+        sampler=chain(first, remaining),
         num_workers=workers,
         collate_fn=_PickledResult,
-        pin_memory=torch.cuda.is_available(),
+        pin_memory=can_use_gpu(),
         worker_init_fn=_end_with_parent,
         multiprocessing_context=context,
         generator=torch.Generator(),  # Otherwise, the loader would advance the training's random generator.
@@ -66,10 +79,9 @@ def spare_cores() -> int:
     """Return the number of data loading workers that a training process should start.
 
     This is the process's fraction of the machine's cores minus one for itself, between 1 and `MOST_WORKERS`.
+    It is lower if the machine or its container lacks the memory for that many workers.
     """
-    cores = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
-    trainings = int(os.environ.get("LOCAL_WORLD_SIZE", 1))  # set by Ray Train
-    return min(max(1, cores // trainings - 1), MOST_WORKERS)
+    return min(max(1, count_cores() // count_local_trainers() - 1), MOST_WORKERS, count_fitting_loaders())
 
 
 class _FunctionDataset(Dataset[Any]):

@@ -14,6 +14,7 @@ from PIL import Image
 
 from nextscale.infra.config.inference import Inference
 from nextscale.infra.files import storage
+from nextscale.infra.hardware.machines import count_cores
 from nextscale.infra.outputs.document import ImageSegment
 from nextscale.infra.outputs.manifest import Receipt
 from nextscale.infra.reporter import Reporter
@@ -24,7 +25,7 @@ from nextscale.jobs.common.media.tensors import computing_on, to_images
 from nextscale.jobs.common.models.load import explain_not_finite, load_tokenizer
 from nextscale.jobs.common.runtime.attempts import Span
 from nextscale.jobs.common.runtime.batch_runner import Runner
-from nextscale.jobs.common.runtime.prefetch import spare_cores
+from nextscale.jobs.common.runtime.prefetch import MOST_WORKERS
 from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.tokenize.extract.plan import Plan, Tar
 from nextscale.jobs.tokenize.extract.views import canvas, first_view
@@ -61,7 +62,7 @@ def decoded_back(
         return to_images(tokenizer.decode(codes_1N, schedules[segment.schedule]))[0]
 
     segments, pixels = [segment for _, segment in samples], max(one.width * one.height for one in originals)
-    with computing_on(threads=1 + spare_cores()), explain_not_finite():
+    with computing_on(threads=min(max(2, count_cores()), 1 + MOST_WORKERS)), explain_not_finite():
         if plan.settings.tokens.device == "cpu":
             decoded = list(runner.map_images(decode_segment, segments, pixels))
         else:  # Even a large image uses all spare cores, so that the job releases its GPU sooner.

@@ -21,6 +21,7 @@ from torch import Tensor, nn
 
 from nextscale.infra.files import storage
 from nextscale.jobs.common.runtime.batch_runner import ON_CPU, Runner
+from nextscale.jobs.common.runtime.fp16_networks import computes_in_fp16
 from nextscale.jobs.tokenize.tokenizer.settings import GPU_LATENTS, LATENTS
 from nextscale.model.tokenizer import ImageTokenizer
 
@@ -82,7 +83,7 @@ class _CachedEncoder(nn.Module):
         Each image has an entry of its own, because other jobs group the same images into other batches.
         """
         device = images_BCHW.device
-        rounding = [self._identity, *_describe_gpu_arithmetic(device), images_BCHW.shape]
+        rounding = [self._identity, *_describe_gpu_arithmetic(self.encoder, device), images_BCHW.shape]
         names = [_digest(rounding, [image_CHW]) for image_CHW in _download_pixels(images_BCHW)]
         paths = [Path(self._cache, GPU_LATENTS, name[:2], name) for name in names]
         cached = [one_Phw for path in paths if (one_Phw := _read_entry(str(path))) is not None]
@@ -99,9 +100,10 @@ class _CachedEncoder(nn.Module):
         return latents_BPhw
 
 
-def _describe_gpu_arithmetic(device: torch.device) -> list[object]:
+def _describe_gpu_arithmetic(encoder: nn.Module, device: torch.device) -> list[object]:
     """Return the card, the torch build and the precision settings, which determine how a GPU rounds."""
     dtype = torch.get_autocast_dtype("cuda") if torch.is_autocast_enabled("cuda") else torch.float32
+    dtype = torch.float16 if computes_in_fp16(encoder) else dtype
     cudnn = torch.backends.cudnn
     switches = [cudnn.deterministic, cudnn.allow_tf32, torch.get_float32_matmul_precision()]
     return [torch.cuda.get_device_name(device), torch.__version__, str(dtype), *switches]

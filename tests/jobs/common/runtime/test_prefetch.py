@@ -11,6 +11,7 @@ import psutil
 import pytest
 import torch
 from tests.forked_workers import VARIABLE
+from tests.main_memory import set_memory
 from tests.waiting import child_process, wait_for_exit, wait_for_line, wait_until
 
 from nextscale.jobs.common.runtime.prefetch import load_ahead, spare_cores
@@ -41,6 +42,7 @@ def test_endless_items_are_read_only_as_needed() -> None:
 
 def test_trainings_on_one_machine_share_its_cores(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("os.sched_getaffinity", lambda _: set(range(32)), raising=False)
+    set_memory(monkeypatch, gib=512)
     found = []
     for trainings in ("1", "4", "64"):
         monkeypatch.setenv("LOCAL_WORLD_SIZE", trainings)

@@ -165,7 +165,7 @@ def test_weights_that_stay_on_the_cpu_would_be_noticed():
 def test_precision_follows_the_recipe_and_the_card(monkeypatch):
     with pretend_cuda(), monkeypatch.context() as patch:
         assert [gpu(precision=one).in_bf16 for one in ("auto", "bf16", "fp32")] == [True, True, False]
-        patch.setattr(torch.cuda, "is_bf16_supported", lambda including_emulation: including_emulation)
+        patch.setattr(torch.cuda, "get_device_capability", lambda _device: (7, 5))
         assert not gpu().in_bf16
         with pytest.raises(UserError, match=r"inference\.precision: this GPU has no bf16"):
             _ = gpu(precision="bf16").in_bf16
