@@ -28,8 +28,13 @@ def call_and_release_gpu_memory(function: Callable[..., T], *arguments: object) 
             _replace_tracebacks_with_notes(error)
         raise
     finally:
-        if _holds_gpu_memory():
-            _empty_caches()
+        release_gpu_memory()
+
+
+def release_gpu_memory() -> None:
+    """Free the GPU memory that this process holds beyond its tensors, without initialising CUDA."""
+    if _holds_gpu_memory():
+        _empty_caches()
 
 
 def _holds_gpu_memory() -> bool:

@@ -28,6 +28,7 @@ from torch import Tensor
 from nextscale.infra.config.inference import Inference
 from nextscale.infra.errors import UserError
 from nextscale.infra.files.full_disk import raise_if_disk_full
+from nextscale.infra.hardware.gpu_reservation import hide_unreserved_gpus
 from nextscale.infra.hardware.out_of_memory import OutOfMemoryError
 from nextscale.infra.plugins.host import Host, PluginError
 from nextscale.jobs.common.charts.style import font
@@ -37,7 +38,7 @@ from nextscale.jobs.common.runtime.decoding import LazyImage
 from nextscale.jobs.common.vlm.answers import EditVerdict, PictureScore
 from nextscale.jobs.common.vlm.open import open_vlm
 from nextscale.jobs.common.vlm.question import Question
-from nextscale.jobs.common.vlm.settings import VlmSettings
+from nextscale.jobs.common.vlm.settings import TransformersModel, VlmSettings
 from nextscale.jobs.curate.pictures.aesthetic import LaionScorer
 from nextscale.jobs.curate.pictures.embedders import Embedder
 from nextscale.jobs.curate.understanding.read import Recogniser
@@ -138,6 +139,7 @@ def open_judge(
         case ServedReward():
             return ServedJudge(reward)
         case PluginReward():
+            hide_unreserved_gpus()
             return _PluginJudge(Host(reward))
         case ClipReward():
             return ClipJudge(encoders.open(name, reward))
@@ -149,7 +151,14 @@ def open_judge(
             return TextJudge(runner.on_gpu)
         case LooksReward():
             return LooksJudge(LaionScorer(reward.predictor, runner))
-    return VlmJudge(vlm, runner.settings)
+    return VlmJudge(_place_vlm(vlm, runner), runner.settings)
+
+
+def _place_vlm(vlm: VlmSettings, runner: Runner) -> VlmSettings:
+    """Return the VLM's settings with a local model on the CPU, if the rewards' runner has no GPU."""
+    if isinstance(vlm, TransformersModel) and not runner.on_gpu:
+        return vlm.model_copy(update={"device": "cpu"})
+    return vlm
 
 
 def score(judge: Judge, prompt: Prompt, pictures: Pictures) -> list[Score] | None:

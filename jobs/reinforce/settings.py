@@ -12,7 +12,7 @@ from nextscale.infra.config.inference import Inference
 from nextscale.infra.config.section import Section, Weights, is_none
 from nextscale.infra.plugins.settings import Plugin
 from nextscale.jobs.common.models.settings import Model, SmallDecoderName
-from nextscale.jobs.common.vlm.settings import SourceText, VlmSettings
+from nextscale.jobs.common.vlm.settings import InClusterVllm, SourceText, TransformersModel, VlmSettings
 from nextscale.jobs.curate.pictures.settings import AnyEmbedder, LaionAesthetic, OpenClipEmbedder
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.ingest.sources.settings import EditTask
@@ -426,30 +426,48 @@ class Reinforcement(Section):
         return self
 
 
-def _reward_gpus(section: Reinforcement) -> float:
-    """Return the total number of GPUs that the actors of plug-in rewards request."""
-    each = sum(reward.gpus for reward in section.rewards.values() if isinstance(reward, PluginReward))
+def _count_requested_gpus(reward: AnyReward, vlm: VlmSettings | None) -> float:
+    """Return the GPUs that one actor of a reward requests for a plug-in or for its own vLLM server."""
+    if isinstance(reward, VlmReward) and isinstance(vlm, InClusterVllm) and vlm.command is not None:
+        return vlm.gpus
+    return reward.gpus if isinstance(reward, PluginReward) else 0.0
+
+
+def _reward_gpus(section: Reinforcement, vlm: VlmSettings | None = None) -> float:
+    """Return the total number of GPUs that the reward actors request for plug-ins and vLLM servers."""
+    each = sum(_count_requested_gpus(reward, vlm) for reward in section.rewards.values())
     return each * section.reward_actors if section.rollout_actors else 0.0
 
 
-def _rewards_with_networks(section: Reinforcement, inference: Inference) -> list[str]:
-    """Return the names of the built-in rewards whose neural networks may run on a GPU."""
-    kinds = ClipReward | LikenessReward | ObjectsReward | LooksReward
+def _may_load_onto_gpu(vlm: VlmSettings) -> bool:
+    """Return whether the process that asks this VLM loads it, onto a GPU if the process has one."""
+    return isinstance(vlm, TransformersModel) and vlm.device != "cpu"
+
+
+def _rewards_with_networks(section: Reinforcement, inference: Inference, with_vlm: bool = False) -> list[str]:
+    """Return the names of the built-in rewards whose neural networks may run on a GPU.
+
+    VLM rewards are included only if `with_vlm` is set, because most VLMs run on a server.
+    """
+    kinds: tuple[type[Reward], ...] = (ClipReward, LikenessReward, ObjectsReward, LooksReward)
+    if with_vlm:
+        kinds += (VlmReward,)
     return [
         name for name, one in section.rewards.items() if isinstance(one, kinds) and inference.device != "cpu"
     ]
 
 
-def _gpus_of_rewards(section: Reinforcement, inference: Inference, gpus: float) -> dict[str, float]:
+def _gpus_of_rewards(
+    section: Reinforcement, inference: Inference, gpus: float, vlm: VlmSettings | None = None
+) -> dict[str, float]:
     """Return the number of GPUs that each reward's actors get, per actor and by reward name.
 
-    Plug-ins get what they request. The built-in reward networks share whatever is left of `gpus` after the
-    workers, the rollout actors and the plug-ins.
+    Plug-ins and vLLM servers get what they request. The built-in reward networks, including a local VLM,
+    share whatever is left of `gpus` after the workers, the rollout actors and these requests. Without `vlm`,
+    a VLM reward is assumed to run a local model.
     """
-    shares = {
-        name: one.gpus if isinstance(one, PluginReward) else 0.0 for name, one in section.rewards.items()
-    }
-    own = _rewards_with_networks(section, inference)
+    shares = {name: _count_requested_gpus(one, vlm) for name, one in section.rewards.items()}
+    own = _rewards_with_networks(section, inference, vlm is None or _may_load_onto_gpu(vlm))
     # Count a plug-in's fraction as a whole GPU: it cannot span GPUs, and Ray may spread the actors.
     taken = (
         section.workers

@@ -34,14 +34,16 @@ class LoneWorker:
     def __init__(self, preload: str = __name__) -> None:
         # This import is local because the child also runs this file, and can import nextscale only after it
         # has taken over the caller's `sys.path`.
+        from nextscale.infra.hardware.gpu_reservation import NO_VISIBLE_GPUS
         from nextscale.infra.system.processes import Child
 
         self._channel, theirs = Pipe()
         command = [sys.executable, __file__, preload, *filter(None, sys.path)]
         with theirs:
             # The child uses one thread, as Ray's workers do, because floating-point sums depend on the number
-            # of threads.
-            self._child = Child(command, grace=0, stdin=theirs, env={"OMP_NUM_THREADS": "1", **os.environ})
+            # of threads. It sees no GPU, because a unit that has reserved a GPU runs on Ray.
+            environment = {"OMP_NUM_THREADS": "1", **os.environ, **NO_VISIBLE_GPUS}
+            self._child = Child(command, grace=0, stdin=theirs, env=environment)
         self.close = self._child.close
 
     def call(self, pickled: bytes) -> Any:

@@ -34,7 +34,9 @@ from ray import cloudpickle
 from nextscale.infra.errors import UserError
 from nextscale.infra.files.full_disk import find_full_disk
 from nextscale.infra.hardware.freed_memory import release_freed_memory
+from nextscale.infra.hardware.gpu_memory import release_gpu_memory
 from nextscale.infra.hardware.gpu_presence import may_have_gpu
+from nextscale.infra.hardware.gpu_reservation import hide_unreserved_gpus
 from nextscale.infra.job import Resources
 from nextscale.infra.launching.local_ray import capacity, ensure_ray, own_ray
 from nextscale.infra.launching.pool_access import call_pool, join_pool, release_idle_actors
@@ -251,7 +253,9 @@ def _run_on_ray(
     is_class = inspect.isclass(work)
     demand = _describe_demand(resources, is_class, worker_bytes)
     shared = ray.put((output, work, arguments) if is_class else work)
-    task = ray.remote(_do).options(max_retries=tries - 1, **demand.shape.options)
+    # A task's process keeps its GPU memory until it exits, so it runs only one task that has a GPU.
+    task = ray.remote(max_calls=1 if resources.gpus else 0)(_do)
+    task = task.options(max_retries=tries - 1, **demand.shape.options)
 
     def submit(actor: Any, unit: Unit[Any]) -> Any:
         if actor is None:  # Tasks can reuse Ray's existing processes.
@@ -402,6 +406,7 @@ class _StageActor:
     """A Ray actor that builds a stage's work object, such as a model, once and reuses it for all units."""
 
     def __init__(self) -> None:
+        hide_unreserved_gpus()
         self._work: Callable[[Unit[Any]], Receipt] | None = None
         self._job_name = ""
 
@@ -430,10 +435,15 @@ class _StageActor:
         return _do(unit, output, work)
 
     def unload(self, stage: str | None = None) -> None:
-        """Free the object that processes this actor's units, and every model that `stage` did not load."""
+        """Free the object that processes this actor's units, and every model that `stage` did not load.
+
+        torch's cache of GPU memory is emptied too, because the next stage may need that memory in a child
+        process, such as a vLLM server or a plug-in.
+        """
         had_work, self._work, self._job_name = self._work is not None, None, ""
         if switch_stage(stage) or had_work:
             gc.collect()
+            release_gpu_memory()
             if stage is None:
                 # The objects that remain belong to imported modules. Scanning them after every stage is slow.
                 gc.freeze()

@@ -18,6 +18,7 @@ import torch
 from pydantic import BaseModel
 from torch import Tensor
 
+from nextscale.jobs.common.runtime.batch_runner import require_finite
 from nextscale.jobs.common.vlm.answer_format import is_free, label, options, text_fields
 from nextscale.jobs.common.vlm.invalid_answers import is_contradiction
 
@@ -181,11 +182,14 @@ class Writer:
 def build_generate_arguments(writers: Sequence[Writer]) -> dict[str, Any]:
     """Return keyword arguments that make transformers' `generate` take each row's tokens from its `Writer`.
 
-    Generation stops when all writers are done.
+    Generation stops when all writers are done. It raises a `UserError` if the model has overflowed.
     """
 
     def dictate(_ids_BT: Tensor, logits_BV: Tensor) -> Tensor:
-        tokens = [one.step(row) for one, row in zip(writers, logits_BV.float().cpu(), strict=True)]
+        on_cpu_BV = logits_BV.float().cpu()
+        # A model may exclude tokens with a logit of minus infinity, so only each row's maximum is checked.
+        require_finite(on_cpu_BV.amax(1)[[not one.is_done for one in writers]], "vlm.model")
+        tokens = [one.step(row) for one, row in zip(writers, on_cpu_BV, strict=True)]
         tokens_B1 = torch.tensor(tokens, device=logits_BV.device)[:, None]
         return torch.full_like(logits_BV, -torch.inf).scatter_(1, tokens_B1, 0.0)
 

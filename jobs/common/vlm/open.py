@@ -26,7 +26,7 @@ def open_vlm(settings: VlmSettings, cache: str | None, inference: Inference | No
         settings: the section `vlm`.
         cache: the folder in which answers are cached across runs, usually a job's `spec.cache`. None disables
             caching.
-        inference: the recipe's section `inference`, which sets a local model's precision on a CPU.
+        inference: the recipe's section `inference`, which sets a local model's precision.
 
     Raises:
         UserError: something that the section needs is missing, such as the API key's environment variable.

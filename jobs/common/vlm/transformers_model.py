@@ -9,7 +9,6 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-import torch
 from PIL import Image
 from safetensors import safe_open
 from transformers import (
@@ -25,7 +24,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.hardware.out_of_memory import explain_out_of_memory
 from nextscale.jobs.common.media.tensors import computing_on
 from nextscale.jobs.common.models.errors import blame_setting
-from nextscale.jobs.common.runtime.batch_runner import Runner
+from nextscale.jobs.common.runtime.batch_runner import Runner, resolve_device
 from nextscale.jobs.common.vlm.answer_format import options
 from nextscale.jobs.common.vlm.answers import Caption
 from nextscale.jobs.common.vlm.decoding import Style, Vocabulary, Writer, build_generate_arguments
@@ -39,6 +38,9 @@ _FIX = f"Use an image-text-to-text model from transformers, such as {SUGGESTED_M
 _TILING = ("do_image_splitting", "crop_to_patches", "do_pan_and_scan")
 """The names that different image processors use for the option that splits an image into tiles."""
 
+_OVERFLOWING_IN_FP16 = re.compile(r"gemma|t5|pix2struct")
+"""The types of language models whose activations are known to exceed the range of fp16."""
+
 _LABEL_TOKENS = 256
 """The token allowance for an answer's labels and choices, in addition to `max_tokens` of free text."""
 
@@ -49,6 +51,11 @@ def require_supported(name: str) -> None:
     Raises:
         UserError: the model is missing, or cannot answer questions about images.
     """
+    _read_config(name)
+
+
+def _read_config(name: str) -> Any:
+    """Read a model's transformers configuration. It raises the errors of `require_supported`."""
     with blame_setting("vlm.model", _FIX):
         folder = local_folder(name, weights=False)
         try:
@@ -60,6 +67,7 @@ def require_supported(name: str) -> None:
             ) from error
         if type(config) not in MODEL_FOR_IMAGE_TEXT_TO_TEXT_MAPPING:
             raise ValueError(f"a {config.model_type} model does not answer questions about images")
+    return config
 
 
 def count_weights(name: str) -> int:
@@ -75,15 +83,14 @@ def count_weights(name: str) -> int:
 
 
 class Model:
-    """A loaded vision-language model with its processor, in the runner's `weight_dtype`."""
+    """A loaded vision-language model with its processor, in the precision that `Runner` chooses for it."""
 
     def __init__(self, settings: TransformersModel, inference: Inference | None = None) -> None:
         self._settings = settings
-        if settings.device == "cuda" and not torch.cuda.is_available():
-            fix = "Set it to auto or cpu, or see `nextscale doctor` for the reason"
-            raise UserError("torch finds no GPU", "vlm.device", fix)
-        self._device = "cuda" if settings.device != "cpu" and torch.cuda.is_available() else "cpu"
-        self._dtype = Runner(self._device, inference or Inference()).weight_dtype
+        self._device = resolve_device(settings.device, "vlm.device")
+        language_model = _read_config(settings.model).get_text_config(decoder=True).model_type
+        runner = Runner(self._device, inference or Inference())
+        self._dtype = runner.choose_dtype(allow_fp16=not _OVERFLOWING_IN_FP16.search(language_model))
         with blame_setting("vlm.model", _FIX):
             self._processor = _load_processor(
                 local_folder(settings.model, weights=False), settings.split_images
@@ -118,7 +125,8 @@ class Model:
         All requests must have the same number of images.
 
         Raises:
-            UserError: the model cannot answer this kind of question, or the batch does not fit in memory.
+            UserError: the model cannot answer this kind of question, its logits are not finite, or the
+                batch does not fit in memory.
         """
         if not self._processor.chat_template:
             styles = [replace(style, opening="") for style in styles]

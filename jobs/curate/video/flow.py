@@ -88,15 +88,13 @@ class Raft:
         Raises:
             UserError: the weights cannot be read or downloaded, or belong to another model.
         """
-        import torch
-
-        from nextscale.jobs.common.runtime.batch_runner import Runner
+        from nextscale.jobs.common.runtime.batch_runner import Runner, resolve_device
         from nextscale.jobs.curate.video.raft_weights import load_raft
 
         # The 8 bits of bf16 would round a displacement of 100 pixels to half a pixel.
         inference = (inference or Inference()).model_copy(update={"precision": "fp32"})
         device = method.device or inference.device or "cpu"
-        self._device = ("cuda" if torch.cuda.is_available() else "cpu") if device == "auto" else device
+        self._device = resolve_device(device, "curation.video.flow.device")
         self._runner = Runner.capped("curation.video.flow", self._device, method.gpus_per_worker, inference)
         self._networks: dict[tuple[int, ...], Network] = {}
         self._model = self._runner.prepare_network(load_raft(method))

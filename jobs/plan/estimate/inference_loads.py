@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 
+import torch
 from pydantic import BaseModel
 
 from nextscale.infra.config.inference import Inference
@@ -192,7 +193,8 @@ def _diffusion_bytes(setup: Setup, refinement: Refinement | None, schedule: Scal
     if refinement is None or setup.recipe.diffusion is None:
         return 0
     stage = list(setup.recipe.diffusion.stages)[-1]
-    step = activations.diffusion_step(refinement.backbone, setup.encoder, schedule, stage)
+    dtype = torch.bfloat16 if setup.dtype == torch.bfloat16 else torch.float32  # It never uses fp16.
+    step = activations.diffusion_step(refinement.backbone, setup.encoder, schedule, stage, dtype=dtype)
     return step.weights + step.image
 
 

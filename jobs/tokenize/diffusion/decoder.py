@@ -135,14 +135,13 @@ class DiffusionDecoder(nn.Module):
         generator = torch.Generator().manual_seed(seed)
         latents_1Lyx = torch.randn(1, backbone.autoencoder.channels, *cells, generator=generator).to(device)
         sampler = backbone.sampler(sampling.steps, cells[0] * cells[1])
-        dtype = _choose_sampling_dtype(device)
-        with mixed_precision(device, dtype):
+        with mixed_precision(device):
             condition_1Zyx = self.condition(features_1Fhw, cells)
             inputs = [(condition_1Zyx, caption), (condition_1Zyx, ""), (torch.zeros_like(condition_1Zyx), "")]
             guided = zip(sampling.weights, inputs, strict=True)
             passes = [(weight, given, backbone.read([text])) for weight, (given, text) in guided if weight]
         for time in sampler.timesteps:
-            with mixed_precision(device, dtype):
+            with mixed_precision(device):
                 output_1Lyx = sum(
                     weight * backbone.predict(latents_1Lyx, time[None].to(device), condition, text).float()
                     for weight, condition, text in passes
@@ -203,9 +202,8 @@ class DiffusionDecoder(nn.Module):
         with published_folder(name) as folder:
             try:
                 config = TypeAdapter(DecoderConfig).validate_json(Path(folder, _CONFIG).read_bytes())
-                frozen = _choose_sampling_dtype(torch.device(device))
-                require_memory(outline(backbone, config, device, frozen), torch.device(device), trains=False)
-                decoder = cls(backbone, config, device, frozen)
+                require_memory(outline(backbone, config, device), torch.device(device), trains=False)
+                decoder = cls(backbone, config, device)
                 with explain_lfs_pointers(folder):
                     decoder.restore(load_file(Path(folder, WEIGHTS_FILE)))
             except (OSError, ValueError, SafetensorError) as error:
@@ -238,11 +236,6 @@ def require_memory(decoder: DiffusionDecoder, device: torch.device, *, trains: b
         what = f"{'training' if trains else 'generating with'} it takes more than {needed / 2**30:.1f} GiB"
         fix = "Use a larger GPU or a smaller backbone"
         raise_unless_check_is_off(UserError(f"{what}, and {place} has {there / 2**30:.1f} free", WHERE, fix))
-
-
-def _choose_sampling_dtype(device: torch.device) -> torch.dtype:
-    """Return bf16 for any GPU. An old GPU only emulates it, but a large backbone would not fit it in fp32."""
-    return torch.bfloat16 if device.type == "cuda" else torch.float32
 
 
 def _memory(device: torch.device) -> int:

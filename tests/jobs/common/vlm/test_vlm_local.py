@@ -132,7 +132,6 @@ def test_a_judge_with_one_score_for_everything_is_stopped(tiny, tmp_path, scores
 def test_on_a_gpu_the_model_and_its_inputs_meet(tiny, monkeypatch):
     with pretend_cuda() as waits, monkeypatch.context() as patch:
         patch.setattr(torch.cuda, "is_available", lambda: True)
-        patch.setattr(torch.cuda, "is_bf16_supported", lambda: True)
         (reply,) = open_vlm(tiny, None).ask([score(0)])
     assert reply.answer is not None
     assert waits, "the logits came from the GPU"

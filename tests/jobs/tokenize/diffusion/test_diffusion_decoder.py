@@ -294,13 +294,18 @@ def test_frozen_parts_have_the_dtype_that_the_gpu_computes_in(
     assert {weight.dtype for weight in network.parameters() if not weight.requires_grad} == {dtype}
 
 
-def test_a_trained_decoder_keeps_its_frozen_parts_in_bfloat16_on_a_t4(
-    backbones: Backbones, decoders: Decoders, tmp_path
+@pytest.mark.parametrize(("capability", "dtype"), [((7, 5), torch.float32), ((8, 0), torch.bfloat16)])
+def test_a_trained_decoder_uses_bfloat16_only_on_a_gpu_that_has_it(
+    backbones: Backbones, decoders: Decoders, tmp_path, capability: tuple[int, int], dtype: torch.dtype
 ) -> None:
     decoders["flux"].save(tmp_path)
-    with pretend_gpu(capability=(7, 5)):
-        network = DiffusionDecoder.load(str(tmp_path), backbones["flux"], "cuda").backbone.network
-    assert {weight.dtype for weight in network.parameters() if not weight.requires_grad} == {torch.bfloat16}
+    products = set()
+    with pretend_gpu(capability=capability):
+        decoder = DiffusionDecoder.load(str(tmp_path), backbones["flux"], "cuda")
+        decoder.project.register_forward_hook(lambda _module, _inputs, output: products.add(output.dtype))
+        decoder.draw(normal(1, 5, 2, 3).cuda(), SCHEDULE, "a", 0, Denoising(steps=1))
+    frozen = {weight.dtype for weight in decoder.backbone.network.parameters() if not weight.requires_grad}
+    assert frozen == products == {dtype}
 
 
 def copied(backbone: Any, folder: Path) -> Any:
