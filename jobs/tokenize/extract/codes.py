@@ -1,10 +1,10 @@
-"""Encode images into codes, in batches whose shape depends only on `tokens.batch_size` and the device.
+"""Encode images into codes, in batches whose shape does not depend on the other images of a tar.
 
 Floating-point sums depend on the batch size, the number of threads and the device, and a single changed bit
 can select a different code. By default, a CPU therefore encodes each image alone, on one thread. Otherwise,
 images of one schedule are encoded in batches of a fixed size, and the last batch is padded with repeats. The
-images of a batch do not affect each other. On a GPU the encoders multiply in bfloat16, while the quantiser
-always works in float32.
+images of a batch do not affect each other. A worker on a GPU chooses that size once for each schedule, by the
+free memory. On a GPU the encoders multiply in half precision, while the quantiser always works in float32.
 
 Shapes: B batch, V views, H W pixels, N tokens of an image.
 """
@@ -23,18 +23,27 @@ from torch import Tensor
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.common.runtime.attempts import die
-from nextscale.jobs.common.runtime.batch_runner import Network, Runner
+from nextscale.jobs.common.runtime.batch_runner import Network, Runner, resolve_device
 from nextscale.jobs.tokenize.extract.prepare import Picture
 from nextscale.jobs.tokenize.extract.settings import Device, Views
-from nextscale.jobs.tokenize.extract.views import encode_views
+from nextscale.jobs.tokenize.extract.views import canvas, encode_views
 from nextscale.model.scales import ScaleSchedule
-from nextscale.model.tokenizer import Correction, ImageTokenizer
+from nextscale.model.tokenizer import Correction, ImageTokenizer, TokenizerConfig
 
 COMPUTE_TOKENS: dict[Device, int] = {"cpu": 1, "cuda": 32768}
-"""The default number of image tokens per encoding batch on each device. A batch has at least one image.
+"""The maximum number of image tokens in a default batch on each device. A batch has at least one image.
 
 The resulting codes depend on these numbers.
 """
+
+MAX_BATCH_IMAGES = 16
+"""The maximum number of images in a default batch.
+
+Each aspect ratio in a tar wastes half a batch on padding, on average, and a tar often has only 64 images.
+"""
+
+_FEATURE_MAPS = 5.5
+"""An encoder's peak memory, as a multiple of its first feature map in fp32."""
 
 AS_IT_IS = Correction(probability=0)
 """The setting that turns self-correction off, for images that are only read and not predicted.
@@ -55,8 +64,22 @@ class Codes:
 
 
 def batch_size(device: Device) -> BatchSize:
-    """Return a function that gives the default number of images per batch for a schedule on this device."""
-    return lambda schedule: max(1, COMPUTE_TOKENS[device] // schedule.tokens)
+    """Return a function that gives the default number of images per batch for a schedule on this device.
+
+    The number is a power of two, so that it divides the usual sizes of tars, also after it is halved.
+    """
+    return lambda schedule: _round_down(min(MAX_BATCH_IMAGES, COMPUTE_TOKENS[device] // schedule.tokens))
+
+
+def estimate_image_bytes(config: TokenizerConfig, schedule: ScaleSchedule) -> int:
+    """Estimate the peak memory that each image of a batch takes in a tokenizer's encoder."""
+    pixels = schedule.width * schedule.height * (config.cnn_stride / config.stride) ** 2
+    return int(_FEATURE_MAPS * torch.float32.itemsize * config.encoder_channels * pixels)
+
+
+def _round_down(images: int) -> int:
+    """Return the largest power of two that is at most `images`, or 1 for no images."""
+    return 1 << (max(1, images).bit_length() - 1)
 
 
 def bucketed(pictures: Iterable[P], size: BatchSize) -> Iterator[list[P]]:
@@ -78,6 +101,10 @@ class PictureEncoder:
     """A batched image encoder, which computes for each image what `ImageTokenizer.encode_corrected` does.
 
     Predicted images get self-correction (paper 2.2). Images that are only read do not.
+
+    Args:
+        size: the number of images per batch. The default is `batch_size`, or less if a GPU lacks the memory.
+        views: the recipe's views, whose enlarged images take more memory.
     """
 
     def __init__(
@@ -87,18 +114,16 @@ class PictureEncoder:
         device: Device,
         size: BatchSize | None = None,
         runner: Runner | None = None,
+        views: Views | None = None,
     ) -> None:
-        if device == "cuda":
-            if not torch.cuda.is_available():
-                fix = "Set it to cpu, or see `nextscale doctor` for the reason"
-                raise UserError("torch finds no CUDA device", "tokens.device", fix)
+        if resolve_device(device, "tokens.device") == "cuda":
             torch.backends.cudnn.deterministic = True
             torch.backends.cudnn.benchmark = False
         self._runner = runner or Runner(device, section="tokens")
         self._tokenizer = self._runner.prepare_tokenizer(tokenizer)
         self._correction = correction
         self._device, self.on_gpu = device, self._runner.on_gpu
-        self._usual_size = size or batch_size(device)
+        self._given_size, self._views = size, views
         self._networks: dict[ScaleSchedule, Network] = {}
         self.size: BatchSize = lambda schedule: self._runner.batch_size(self._network(schedule))
 
@@ -147,11 +172,19 @@ class PictureEncoder:
 
     def _network(self, schedule: ScaleSchedule) -> Network:
         if schedule not in self._networks:
-            size = self._usual_size(schedule)
+            size = (self._given_size or self._fit_size)(schedule)
             self._networks[schedule] = Network(
                 self._forward, finish=_as_codes, cpu_batch=size, gpu_batch=size
             )
         return self._networks[schedule]
+
+    def _fit_size(self, schedule: ScaleSchedule) -> int:
+        """Return the default batch size for a schedule, halved until a batch fits in a GPU's free memory."""
+        size = batch_size(self._device)(schedule)
+        if not self.on_gpu:
+            return size
+        image_bytes = estimate_image_bytes(self._tokenizer.config, canvas(schedule, self._views))
+        return min(size, _round_down(self._runner.read_free_bytes() // image_bytes))
 
     def _forward(self, batch: list[tuple[Picture, int]]) -> tuple[Tensor, Tensor]:
         first = batch[0][0]

@@ -81,7 +81,7 @@ def _load_image_encoder(plan: Plan) -> PictureEncoder:
         tokenizer = load_tokenizer(plan.tokenizer)
     del tokenizer.pixel_decoder, tokenizer.semantic_decoder  # free the unused decoders' memory
     cache_latents(tokenizer, plan.cache, runner)
-    return PictureEncoder(tokenizer, correction, settings.tokens.device, size, runner)
+    return PictureEncoder(tokenizer, correction, settings.tokens.device, size, runner, settings.tokens.views)
 
 
 class Extractor:

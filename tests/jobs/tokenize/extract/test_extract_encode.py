@@ -283,7 +283,7 @@ def test_compute_batches_are_fixed_by_device_and_schedule() -> None:
     for level in (12, 16, 18):
         schedule = largest(level, "cuda")
         assert batch_size("cuda")(schedule) * schedule.tokens <= COMPUTE_TOKENS["cuda"]
-    assert batch_size("cuda")(largest(18, "cuda")) >= 3
+    assert batch_size("cuda")(largest(18, "cuda")) >= 2
 
 
 @given(

@@ -8,16 +8,19 @@ import pytest
 import torch
 from tests.autoencoders import save_autoencoder
 from tests.model.pretend_gpu import pretend_gpu
+from tests.published import SD_VAE
 
 from nextscale.infra.config.inference import Inference
+from nextscale.infra.hardware.out_of_memory import OutOfMemoryError
 from nextscale.jobs.common.runtime.batch_runner import Runner
+from nextscale.jobs.plan.estimate.activations import tokenizer_inference_bytes
 from nextscale.jobs.tokenize.extract import views
-from nextscale.jobs.tokenize.extract.codes import PictureEncoder, to_pixels
+from nextscale.jobs.tokenize.extract.codes import PictureEncoder, bucketed, estimate_image_bytes, to_pixels
 from nextscale.jobs.tokenize.extract.prepare import Picture
 from nextscale.jobs.tokenize.extract.settings import Views
 from nextscale.jobs.tokenize.tokenizer.latents import cache_latents
 from nextscale.model.scales import square
-from nextscale.model.tokenizer import Correction, ImageTokenizer
+from nextscale.model.tokenizer import Correction, ImageTokenizer, TokenizerConfig
 from nextscale.model.tokenizer.autoencoder import config_for
 from nextscale.model.tokenizer.codebook import initialize_codebook
 from nextscale.model.tokenizer.tokenizer import draw_ranks
@@ -99,6 +102,62 @@ def test_a_batch_is_halved_if_the_quantiser_runs_out_of_memory(tokenizer, tmp_pa
             *small.encode(2, 3),
         ]
     assert job.quantised == [10, 10]
+
+
+@pytest.mark.parametrize("schedule", [[1, 2, 3, 4, 6, 8, 16], [1, 2, 3, 4, 6, 8, 16, 32]])
+@pytest.mark.parametrize("count", [61, 64])
+def test_a_tar_of_photos_is_padded_by_at_most_a_tenth_and_all_batches_have_one_size(
+    tokenizer, schedule, count
+):
+    photos = [replace(IMAGES[0], schedule=square(schedule, cell=8))] * count
+    with pretend_gpu():
+        size = PictureEncoder(copy.deepcopy(tokenizer), CORRECTION, "cuda").size(photos[0].schedule)
+        job = Job(tokenizer, size=size)
+        job.encode(0)
+    assert job.encoded == [size, size]
+    assert size >= 16
+    assert count >= 0.9 * size * len(list(bucketed(photos, lambda _: size)))
+
+
+def test_the_default_batch_follows_the_free_memory_and_the_workers_fraction_of_the_gpu(tokenizer):
+    schedule = square([1, 32], cell=8)
+    image_bytes = estimate_image_bytes(tokenizer.config, schedule)
+
+    def choose_size(images, taken=0, cached=0, fraction=1.0, views=None, size=None):
+        with pretend_gpu(memory=images * image_bytes):
+            held = torch.empty(taken * image_bytes, dtype=torch.uint8, device="cuda")
+            torch.empty(cached * image_bytes, dtype=torch.uint8, device="cuda")
+            runner = Runner.capped("tokens", "cuda", fraction, Inference())
+            encoder = PictureEncoder(copy.deepcopy(tokenizer), CORRECTION, "cuda", size, runner, views)
+            chosen = encoder.size(schedule)
+            del held
+            assert encoder.size(schedule) == chosen  # Another size would round differently.
+        return chosen
+
+    assert [choose_size(images) for images in (1000, 24, 12, 6, 1)] == [16, 16, 8, 4, 1]
+    assert (choose_size(24, taken=18), choose_size(24, cached=18)) == (4, 16)
+    assert (choose_size(24, fraction=0.5), choose_size(24, views=VIEWS)) == (8, 8)
+    assert choose_size(6, size=lambda _: 23) == 23
+
+
+def test_the_memory_of_an_image_is_slightly_overestimated(published):
+    for config in (config_for(published(SD_VAE)), TokenizerConfig.preset("tiny")):
+        schedule = square([1, 16], config.stride)
+        one, none = (tokenizer_inference_bytes("encode", config, schedule, images) for images in (1, 0))
+        assert 1 <= estimate_image_bytes(config, schedule) / (one - none) < 1.2
+
+
+def test_default_batches_are_halved_down_to_one_image_and_then_name_what_to_change(tokenizer):
+    sizes, own = [], copy.deepcopy(tokenizer)
+
+    def run_out_of_memory(_module, args):
+        sizes.append(len(args[0]))
+        torch.empty(1 << 25, dtype=torch.uint8, device="cuda")
+
+    own.pixel_encoder.register_forward_pre_hook(run_out_of_memory)
+    with pretend_gpu(memory=1 << 24), pytest.raises(OutOfMemoryError, match=r"^tokens\.device: .* to cpu"):
+        PictureEncoder(own, CORRECTION, "cuda").encode(IMAGES[:1], [0])
+    assert sizes == [16, 8, 4, 2, 1]
 
 
 @pytest.mark.parametrize("precision", ["bf16", "fp32"])
