@@ -1,6 +1,7 @@
 """A program that runs stages on a Ray with three GPUs, and stores what their workers find in `found.json`.
 
-A worker that asks for it gets the pretend GPU, which it sees even if Ray has given it none.
+A worker that asks for it gets the pretend GPU, which it sees even if Ray has given it none. Every
+worker imports this module, so the slow imports are inside the functions that need them.
 """
 
 import json
@@ -13,7 +14,6 @@ import ray
 import torch
 from PIL import Image
 from tests.model.pretend_gpu import PretendGpu
-from tests.tiny_vlm import save_vlm
 from tests.waiting import wait_until
 
 from nextscale.infra.errors import UserError
@@ -25,11 +25,6 @@ from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.runtime.batch_runner import resolve_device
 from nextscale.jobs.common.runtime.loaded_models import keep_loaded
 from nextscale.jobs.common.runtime.units import Unit, release_idle_workers, run_units
-from nextscale.jobs.common.vlm.transformers_model import Model
-from nextscale.jobs.reinforce.actors import Actors
-from nextscale.jobs.reinforce.prompts import Prompt
-from nextscale.jobs.reinforce.settings import ReinforceSettings
-from nextscale.jobs.train.loop import Task
 
 GPUS, WEIGHTS_BYTES = 3, 2**20
 _INSTALLED = ExitStack()
@@ -60,6 +55,8 @@ class Captioning:
     """A stage that loads a VLM with `device: auto`, and reports whether that has used the GPU."""
 
     def __call__(self, unit):
+        from nextscale.jobs.common.vlm.transformers_model import Model
+
         with (gpu := install_gpu()).computing():
             Model(unit.payload)
         return describe_worker(unit, has_used_gpu=gpu.reserved > 0)
@@ -75,6 +72,11 @@ def require_gpu(unit):
 
 def count_gpus_of_actors(folder, vlm):
     """Return the GPUs that a rollout actor and the actor of a VLM reward have reserved together."""
+    from nextscale.jobs.reinforce.actors import Actors
+    from nextscale.jobs.reinforce.prompts import Prompt
+    from nextscale.jobs.reinforce.settings import ReinforceSettings
+    from nextscale.jobs.train.loop import Task
+
     section = {"level": "a", "steps": 100, "learning_rate": 1, "workers": 1, "rollout_actors": 1}
     settings = ReinforceSettings.model_validate(
         {
@@ -86,13 +88,15 @@ def count_gpus_of_actors(folder, vlm):
     )
     actors = Actors(Task(str(folder), 0, {}, settings, ""), "cuda", torch.bfloat16)
     actors.score("own", Prompt("a rose"), [Image.new("RGB", (16, 16))])
-    wait_until(lambda: ray.available_resources().get("GPU", 0) < GPUS, "the actors to reserve GPUs")
+    wait_until(lambda: ray.available_resources().get("GPU", 0) <= GPUS - 2, "both actors to reserve a GPU")
     reserved = GPUS - ray.available_resources().get("GPU", 0)
     actors.close()
     return reserved
 
 
 def main(folder):
+    from tests.tiny_vlm import save_vlm
+
     folder = Path(folder)
     vlm, found = save_vlm(folder / "vlm"), {}
 
