@@ -6,7 +6,6 @@ from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 
-import torch
 from pydantic import BaseModel
 
 from nextscale.infra.config.inference import Inference
@@ -193,7 +192,7 @@ def _diffusion_bytes(setup: Setup, refinement: Refinement | None, schedule: Scal
     if refinement is None or setup.recipe.diffusion is None:
         return 0
     stage = list(setup.recipe.diffusion.stages)[-1]
-    dtype = torch.bfloat16 if setup.dtype == torch.bfloat16 else torch.float32  # It never uses fp16.
+    dtype = setup.choose_dtype(allow_fp16=False)
     step = activations.diffusion_step(refinement.backbone, setup.encoder, schedule, stage, dtype=dtype)
     return step.weights + step.image
 
