@@ -303,7 +303,10 @@ def test_a_trained_decoder_uses_bfloat16_only_on_a_gpu_that_has_it(
     with pretend_gpu(capability=capability):
         decoder = DiffusionDecoder.load(str(tmp_path), backbones["flux"], "cuda")
         decoder.project.register_forward_hook(lambda _module, _inputs, output: products.add(output.dtype))
-        decoder.draw(normal(1, 5, 2, 3).cuda(), SCHEDULE, "a", 0, Denoising(steps=1))
+        # The pretend GPU cannot run CLIP's norms with weights in bfloat16, so sampling stops before them.
+        decoder.backbone.clip.model.register_forward_pre_hook(lambda *_: 1 / 0)
+        with pytest.raises(ZeroDivisionError):
+            decoder.draw(normal(1, 5, 2, 3).cuda(), SCHEDULE, "a", 0, Denoising(steps=1))
     frozen = {weight.dtype for weight in decoder.backbone.network.parameters() if not weight.requires_grad}
     assert frozen == products == {dtype}
 
