@@ -192,7 +192,8 @@ def _diffusion_bytes(setup: Setup, refinement: Refinement | None, schedule: Scal
     if refinement is None or setup.recipe.diffusion is None:
         return 0
     stage = list(setup.recipe.diffusion.stages)[-1]
-    step = activations.diffusion_step(refinement.backbone, setup.encoder, schedule, stage)
+    dtype = setup.choose_dtype(allow_fp16=False)
+    step = activations.diffusion_step(refinement.backbone, setup.encoder, schedule, stage, dtype=dtype)
     return step.weights + step.image
 
 
