@@ -91,6 +91,7 @@ GUARDS = {
         "deepspeed.ops.__compatible_ops__": "test_deepspeed_compiles_nothing_on_a_cpu",
     },
     "jobs/train/engine.py": {
+        "_foreach_norm": "test_a_step_of_photos_seldom_waits_for_the_gpu_and_has_the_losses_of_a_cpu",
         "_global_grad_norm": "test_a_gradient_that_is_too_large_changes_nothing",
         "_hp_mapping": "test_a_checkpoint_holds_the_whole_state_although_nothing_is_gathered",
         "_lazy_init_hp_params_optimizer_state": "test_a_restored_engine_learns_the_same_again",
@@ -101,8 +102,12 @@ GUARDS = {
         "_ENDED_BY_RAY": "test_the_raylet_still_has_its_words_for_a_lack_of_memory",
     },
     "jobs/train/loopback.py": {"TCPStore": "test_a_run_with_several_workers_listens_on_loopback_only"},
+    "jobs/train/muon.py": {
+        "_foreach_add_ _foreach_lerp _foreach_lerp_ _foreach_mul_": "test_it_is_torchs_own_but_for_rounding"
+    },
     "jobs/train/sharded_muon.py": {
-        "_hp_mapping": "test_muon_under_deepspeed_updates_once_per_step_and_resumes"
+        "_foreach_add_": "test_a_gpu_stacks_equal_shapes_within_a_limit_and_gets_the_cpus_update",
+        "_hp_mapping": "test_muon_under_deepspeed_updates_once_per_step_and_resumes",
     },
     "model/memory.py": {
         "_cdata torch.utils._python_dispatch torch.utils._pytree": (

@@ -44,7 +44,7 @@ _GRADIENT_STRIDE = 97
 _PRODUCTS = {torch.ops.aten.mm.default, torch.ops.aten.addmm.default, torch.ops.aten.bmm.default}
 
 
-class TensorCores(TorchDispatchMode):
+class TensorCores(TorchDispatchMode):  # type: ignore[no-untyped-call]
     """A mode that computes fp16 matrix products in fp32 and rounds them. Most CPUs are far slower in fp16."""
 
     def __torch_dispatch__(self, operation: Any, _types: Any, args: Any = (), kwargs: Any = None) -> Any:
@@ -59,6 +59,8 @@ def prepare(steps: int) -> tuple[NextScaleTransformer, list[PackedBatch], Packed
     text, tokenizer = load_text(NAME), nextscale.load("builtin", device="cpu").tokenizer
     model = new_transformer(Model(pretrained=NAME), tokenizer).train()
     _, schedule, codes_BN = generate_examples()
+    images: list[list[Part]]
+    held_out: list[Part]
     *images, held_out = (
         [TextPart(text.encode(prompt), False), ImagePart(schedule, codes_N, codes_N)]
         for prompt, codes_N in zip(PROMPTS, codes_BN.numpy(), strict=True)
@@ -88,7 +90,7 @@ def train(
             lambda _layer, _inputs, result: sizes.append(result[0].abs().max().detach())
         )
     if zero_stage and not dist.is_initialized():
-        dist.init_process_group("gloo", store=dist.HashStore(), rank=0, world_size=1)
+        dist.init_process_group("gloo", store=dist.HashStore(), rank=0, world_size=1)  # type: ignore[attr-defined]
     # DeepSpeed refuses fp16 on a CPU that only emulates it.
     with patch.object(
         type(import_deepspeed(ALONE.device).get_accelerator()), "is_fp16_supported", lambda _: True

@@ -11,6 +11,7 @@ from typing import TypeVar
 
 import torch
 
+from nextscale.jobs.common.runtime.batch_runner import USABLE_FRACTION
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.transformer.chunks import LOGITS_AT_ONCE, POSITIONS_AT_ONCE
 from nextscale.model.transformer.config import TransformerConfig
@@ -28,9 +29,6 @@ A larger batch is no faster per image, and a killed job would lose more work.
 
 PROMPT_POSITIONS = 256
 """The length that is assumed for a context that is not known yet."""
-
-_USED_FRACTION = 0.8
-"""The fraction of the free memory that a batch may take. The rest is for fragmentation."""
 
 
 def choose_gpu_batch(
@@ -56,7 +54,7 @@ def choose_gpu_batch(
         images
         for images in range(most, 1, -1)
         if estimate_batch_bytes(images, config, dtype, schedule, rows_per_image, context, scored_scales)
-        <= _USED_FRACTION * free_bytes
+        <= USABLE_FRACTION * free_bytes
     )
     return next(fitting, 1)
 
@@ -99,12 +97,6 @@ def count_branches(sampling: SamplingOptions, schedule: ScaleSchedule, reads_ima
     scales = len(schedule.grids)
     weights = (sampling.branch_weights(scale, scales, reads_images) for scale in range(1, scales + 1))
     return len({"everything"}.union(*weights))
-
-
-def count_free_bytes(device: torch.device) -> int:
-    """Return the bytes that this process could still allocate on a CUDA GPU, including torch's own cache."""
-    cached = torch.cuda.memory_reserved(device) - torch.cuda.memory_allocated(device)
-    return torch.cuda.mem_get_info(device)[0] + cached
 
 
 def merge_units(units: Iterable[T], count: Callable[[T], int], most: int | None) -> Iterator[list[T]]:

@@ -13,7 +13,7 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.notices import Notice, warn
 from nextscale.jobs.common.media.tensors import compute_dtype
 from nextscale.jobs.common.models.load import require_device
-from nextscale.jobs.common.runtime.batch_runner import Runner
+from nextscale.jobs.common.runtime.batch_runner import Runner, can_use_gpu
 
 _DTYPES = {"bfloat16": torch.bfloat16, "float16": torch.float16, "float32": torch.float32}
 
@@ -25,7 +25,7 @@ def choose_device(name: str | torch.device | None) -> torch.device:
         UserError: the device does not exist, or cannot be used.
     """
     if name is None:
-        return torch.device("cuda" if torch.cuda.is_available() else "cpu")
+        return torch.device("cuda" if can_use_gpu() else "cpu")
     device = require_device(name)
     if device.type == "meta":
         raise UserError("'meta' cannot be used: its tensors have no values", "device", "Use cpu")
@@ -79,9 +79,8 @@ def choose_runner(device: torch.device, dtype: torch.dtype, inference: Inference
 
     `inference` is the recipe's section. Without a recipe, the tokenizer computes as the transformer does.
     """
-    return Runner(
-        str(device), inference or Inference(precision="bf16" if dtype == torch.bfloat16 else "auto")
-    )
+    precision = {torch.bfloat16: "bf16", torch.float32: "fp32"}.get(dtype, "auto")
+    return Runner(str(device), inference or Inference.model_validate({"precision": precision}))
 
 
 def tokenizer_dtype(transformer: torch.dtype, device: torch.device | None = None) -> torch.dtype:

@@ -33,13 +33,12 @@ from nextscale.jobs.common.models.load import (
     model_hash,
     require_match,
 )
-from nextscale.jobs.common.runtime.batch_runner import ON_CPU, PIXELS_AT_ONCE, Runner
+from nextscale.jobs.common.runtime.batch_runner import ON_CPU, PIXELS_AT_ONCE, Runner, count_free_bytes
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.generate.batch_size import (
     PROMPT_POSITIONS,
     choose_gpu_batch,
     count_branches,
-    count_free_bytes,
 )
 from nextscale.jobs.generate.device import (
     choose_device,

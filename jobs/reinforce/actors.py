@@ -48,6 +48,7 @@ from nextscale.jobs.reinforce.settings import (
     PluginReward,
     ReinforceSettings,
     _gpus_of_rewards,
+    _may_load_onto_gpu,
     _reward_gpus,
     _rewards_with_networks,
 )
@@ -261,14 +262,13 @@ class Actors:
         count, gpus = section.rollout_actors, int(device == "cuda")
         self._groups_at_once = None if gpus else 1
         # Fail now, because Ray would wait indefinitely for more GPUs.
-        if (needed := _reward_gpus(section)) > (found := capacity("GPU")):
+        if (needed := _reward_gpus(section, task.settings.vlm)) > (found := capacity("GPU")):
             what = f"the reward actors ask for {needed:g} GPUs, and there are {found:g}"
             raise UserError(what, "reinforcement.rewards", "Lower `gpus`, or `reward_actors`")
         self._rollouts = _Pool("rollout actor", RolloutActor, count, gpus, task, device, dtype)
-        shares = _gpus_of_rewards(section, task.inference, found if gpus else 0)
-        self._without_gpu = {
-            name for name in _rewards_with_networks(section, task.inference) if gpus and not shares[name]
-        }
+        shares = _gpus_of_rewards(section, task.inference, found if gpus else 0, task.settings.vlm)
+        with_networks = _rewards_with_networks(section, task.inference, _may_load_onto_gpu(task.settings.vlm))
+        self._without_gpu = {name for name in with_networks if gpus and not shares[name]}
         self._rewards = {
             name: _Pool(
                 f"reward actor of {name}",

@@ -28,6 +28,7 @@ from nextscale.infra.outputs.manifest import Output
 from nextscale.jobs.common.formats.schemas import read_format
 from nextscale.jobs.generate.generator import Ask, Generator, sample_seeds
 from nextscale.jobs.generate.output_files import images
+from nextscale.jobs.generate.overflow import is_fp16
 from nextscale.jobs.reinforce.prompts import Prompt, open_picture
 from nextscale.jobs.reinforce.rewards import Score, list_training_rewards, missing
 from nextscale.jobs.reinforce.settings import Reinforcement
@@ -42,6 +43,9 @@ MAX_TIMEOUTS = 2
 
 If every group waited for its timeout, a round could take hours.
 """
+
+PRECISION_KEY = "reinforcement.gpu_precision"
+"""The recipe key that moves GRPO from fp16 to fp32."""
 
 
 @dataclass(frozen=True)
@@ -149,6 +153,9 @@ def _draw_batch(
         try:
             documents = generator.sample_tokens(requests, section.sampling, at_once=size)
         except FloatingPointError as error:
+            if is_fp16(generator.transformer):
+                fix = f"Resume in float32: --set {PRECISION_KEY}=fp32"
+                raise UserError("the model's activations overflow float16", "training/rl", fix) from error
             raise UserError(str(error), "training/rl", "Lower reinforcement.learning_rate") from error
         return [part for (part,) in documents if isinstance(part, ImagePart)]
 

@@ -34,7 +34,7 @@ from nextscale.jobs.common.fingerprints.places import as_compared
 from nextscale.jobs.common.media.tensors import computing_on
 from nextscale.jobs.common.vlm.settings import SPEED_ONLY
 from nextscale.jobs.generate.generator import of_images
-from nextscale.jobs.reinforce.groups import Group, Order, draw_groups, order_of
+from nextscale.jobs.reinforce.groups import PRECISION_KEY, Group, Order, draw_groups, order_of
 from nextscale.jobs.reinforce.micro_batches import count_merged_groups
 from nextscale.jobs.reinforce.policy import start_generator, start_policy, trained, with_weights
 from nextscale.jobs.reinforce.prompts import Prompt
@@ -50,9 +50,10 @@ from nextscale.jobs.train.engine import start_engine
 from nextscale.jobs.train.harness import run_loop
 from nextscale.jobs.train.loop import Task, learning_rate, shared_checkpoints, sharing_task, train_to_end
 from nextscale.jobs.train.out_of_memory import for_batches
+from nextscale.jobs.train.precision import choose_training_dtype, how_to_compute
 from nextscale.jobs.train.prose_loss import ProseWatch, is_prose_measured
 from nextscale.jobs.train.publish import REWARD, Row, commit_training, finish_training, is_trained, to_rows
-from nextscale.jobs.train.run import how_to_compute
+from nextscale.jobs.train.so_far import SCALE_METRIC
 from nextscale.jobs.train.tensor_shards import NamedTensor
 from nextscale.jobs.train.world import Ending, SharedError, World
 from nextscale.model.grpo import Objective, PolicyLoss, add_losses, combined_advantages, policy_loss
@@ -94,7 +95,7 @@ def run(spec: JobSpec[ReinforceSettings], report: Reporter) -> Manifest:
     if not is_trained(Output(spec.output)):
         settings = as_compared(spec.settings, {"reinforcement": HOW_IT_RUNS | SCHEDULE, "vlm": SPEED_ONLY})
         task = sharing_task(spec, settings)
-        actors = section.rollout_actors + math.ceil(_reward_gpus(section))
+        actors = section.rollout_actors + math.ceil(_reward_gpus(section, spec.settings.vlm))
         at_once = min(section.pictures_per_batch, section.pictures_per_prompt)
         advice = partial(
             for_batches, "reinforcement", "pictures_per_batch", at_once, section.gradient_checkpointing
@@ -112,11 +113,16 @@ def reinforce(world: World, task: Task[ReinforceSettings]) -> Ending:
     """
     section = task.settings.reinforcement
     with computing_on(section.threads):
-        trainer = _Trainer(world, task)
+        try:
+            trainer = _Trainer(world, task)
+        except SharedError as error:  # The checkpoint is unreadable, and a restart would not help.
+            return error
         with closing(trainer.rollouts):
             try:
                 trainer.rollouts.prepare()
-                return train_to_end(world, trainer, section.steps, section.checkpoint_every)
+                return train_to_end(
+                    world, trainer, section.steps, section.checkpoint_every, precision_key=PRECISION_KEY
+                )
             except SharedError as error:
                 return error
 
@@ -204,8 +210,10 @@ class _Trainer:
     def __init__(self, world: World, task: Task[ReinforceSettings]) -> None:
         self._world, self._task = world, task
         self._section = section = task.settings.reinforcement
-        dtype, self._multiple = how_to_compute(world.device)
-        dtype = world.agree_on_dtype(dtype)
+        self.checkpoints = shared_checkpoints(task, world, self._rate, self._keeps)
+        self._resumed = self.checkpoints.load_newest(section.steps)
+        dtype = choose_training_dtype(world, self._resumed, section.gpu_precision)
+        _, self._multiple = how_to_compute(world.device)
         self._generator = start_generator(task, world.device, dtype)
         model = self._generator.transformer
         model.model.set_checkpointing(section.gradient_checkpointing)
@@ -236,7 +244,6 @@ class _Trainer:
         if is_prose_measured(task.settings.model, section.start_from, task.inputs):
             text = task.settings.model.text_tokenizer
             self._prose = ProseWatch(self._measure_texts, model.config, text, task.inputs, self._multiple)
-        self.checkpoints = shared_checkpoints(task, world, self._rate, self._keeps)
         self.rollouts = Rollouts(world, task, self._generator)
         self._silent: Counter[str] = Counter()
         """For each reward, the number of rounds since its last score."""
@@ -259,7 +266,7 @@ class _Trainer:
 
     def resume(self) -> list[Row]:
         """Restore the newest checkpoint if there is one, and return the metrics of the steps so far."""
-        saved = self.checkpoints.load_newest(self._section.steps)
+        saved, self._resumed = self._resumed, None
         if saved is None:
             return []
         rows = to_rows(saved.metrics)
@@ -287,13 +294,14 @@ class _Trainer:
         merged += [self._empty_batch()] * (self._batches - len(merged))
         # Without a gradient, use a rate of 0, because momentum would still move the weights.
         rate = self._rate(step) if codes else 0.0
+        row = {"step": step + 1, "learning_rate": rate}
+        if self._engine.loss_scale:
+            row[SCALE_METRIC] = self._engine.loss_scale.scale
         # The adapter must also be active while checkpointed layers are recomputed in the backward pass.
         with adapted(self._generator.transformer):
             reports, norm = self._engine.update(merged, max(1.0, codes), rate, most_norm)
         self._seconds = {"update": time.monotonic() - start}
-        row = {"step": step + 1, "learning_rate": rate, "gradient_norm": norm} | self._update_metrics(
-            reports, codes
-        )
+        row |= {"gradient_norm": norm} | self._update_metrics(reports, codes)
         if step % section.updates:
             return row
         groups = sorted(chain(*self._world.gather(data)), key=lambda group: group.order.name)

@@ -32,7 +32,7 @@ USED_IMAGES = "used-images.parquet"
 """The file in a training's output folder with the `sample_id` of each curated image behind its prompts."""
 
 COMPARED_AT_ONCE = 8
-"""The number of images in one work unit of the comparison, which are generated as one batch."""
+"""The number of images in one work unit of the comparison, which a CPU generates as one batch."""
 
 _USUAL_EDITS: tuple[EditTask, ...] = ("add", "remove", "recolour", "move")
 
@@ -387,12 +387,14 @@ class Reinforcement(Section):
     reward_actors: int = Field(default=1, ge=1)
     """The number of Ray actors for each reward model. It applies only if there are `rollout_actors`."""
     pictures_per_batch: int = Field(default=8, ge=1)
-    """The micro-batch size for sampling and training. Lower it if memory runs out."""
+    """The micro-batch size for training, and on a CPU for sampling. Lower it if memory runs out."""
     gradient_checkpointing: bool = False
     """Whether to recompute activations, which takes less memory and a third more compute.
 
     This is useful for edits, whose inputs are long.
     """
+    gpu_precision: Literal["auto", "fp32"] = Field(default="auto", exclude_if=lambda name: name == "auto")
+    """The precision of the transformer's rollouts and updates on a GPU, as for a stage's `gpu_precision`."""
     learning_rate: float = Field(gt=0)
     """The peak learning rate."""
     warmup_steps: int = Field(default=5, ge=0)
@@ -495,6 +497,7 @@ AT_LAUNCH = frozenset(
 
 HOW_IT_RUNS: dict[str, Any] = {
     **dict.fromkeys(AT_LAUNCH, True),
+    "gpu_precision": True,
     "reliability_groups": True,
     "rewards": {"__all__": {"url", "timeout"}},  # the name and version identify the reward model
 }

@@ -48,7 +48,7 @@ class Muon(torch.optim.Muon):
                 directions = self._advance_momentum(weights, group["momentum"])
                 updates = orthogonalise_all(directions, self._dtype, self._stacked)
                 torch._foreach_mul_(weights, 1 - group["lr"] * group["weight_decay"])
-                torch._foreach_add_(weights, updates, alpha=-update_scale(group["lr"], weights[0]))
+                torch._foreach_add_(weights, list(updates), alpha=-update_scale(group["lr"], weights[0]))
 
     def _advance_momentum(self, weights: list[Tensor], momentum: float) -> Sequence[Tensor]:
         """Add each matrix's gradient to its momentum, and return Nesterov's directions [O, I]."""

@@ -1,8 +1,8 @@
-"""Compute attention over a pack with torch's memory-efficient kernel, for GPUs before Ampere.
+"""Compute attention over a pack with torch's memory-efficient kernel, in a few calls.
 
-Triton does not use the tensor cores of these GPUs, so FlexAttention would be no faster in fp16 than in fp32.
-The memory-efficient kernel uses them, but it computes every pair of positions that it is given. Documents of
-similar length are therefore padded to one length and processed as a batch, which is called a bucket.
+GPUs before Ampere train with this attention, because FlexAttention does not use their tensor cores. Any GPU
+reads prompts with it, because it needs no compilation. The kernel computes every pair of positions that it is
+given. Documents of similar length are therefore padded to one length and batched, which is called a bucket.
 
 Shapes: T positions of a pack, U positions of all buckets, B documents of a bucket, L padded length of a
 bucket, H heads, G key and value heads, D width of a head.
@@ -60,12 +60,11 @@ class BucketedAttention:
         """Compute attention within each document, [T, heads, D] -> [T, H, D]. Padding positions get zeros."""
         _, heads, width = queries.shape
         inputs = [self._gather(cast_for_autocast(x), heads) for x in (queries, keys, values)]
-        mixed = [
-            scaled_dot_product_attention(*(x.transpose(1, 2) for x in bucket), mask_B1LL, scale=width**-0.5)
-            .transpose(1, 2)
-            .flatten(0, 1)
-            for *bucket, mask_B1LL in zip(*inputs, self._get_masks(inputs[0][0].dtype), strict=True)
-        ]
+        mixed, masks = [], self._get_masks(inputs[0][0].dtype)
+        for *bucket, mask_B1LL in zip(*inputs, masks, strict=True):
+            q_BHLD, k_BHLD, v_BHLD = (x_BLHD.transpose(1, 2) for x_BLHD in bucket)
+            mixed_BHLD = scaled_dot_product_attention(q_BHLD, k_BHLD, v_BHLD, mask_B1LL, scale=width**-0.5)
+            mixed.append(mixed_BHLD.transpose(1, 2).flatten(0, 1))
         mixed_UHD = torch.cat([*mixed, torch.zeros_like(mixed[0][:1])])
         return mixed_UHD.index_select(0, self._results_T)[..., :width]
 
@@ -75,7 +74,7 @@ class BucketedAttention:
         _, own_heads, width = x_UGD.shape
         if width % _ALIGNMENT:
             x_UGD = pad(x_UGD, (0, -width % _ALIGNMENT))
-        # The kernel has no grouped-query attention, for which torch would store all scores instead.
+        # With fewer key heads than query heads, older versions of torch would store all scores instead.
         return self._split(x_UGD[:, :, None].expand(-1, -1, heads // own_heads, -1).flatten(1, 2))
 
     def _split(self, x_U: Tensor) -> list[Tensor]:

@@ -17,7 +17,7 @@ import torch
 from torch import Tensor, nn
 from torch.nn.functional import embedding, pad, unfold
 
-from nextscale.model.portable_ops import resize_by_area
+from nextscale.model.portable_ops import copy_to_device, resize_by_area
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.layout import PackedBatch
 
@@ -118,14 +118,20 @@ def source_features(source_ICHW: Tensor, so_far_ICHW: Tensor) -> Tensor:
 def optional_source_features(sources: Sequence[Tensor | None], so_far_ICHW: Tensor) -> Tensor:
     """Build features [I, M, F] that compare each partly generated image with the previous image (source).
 
-    This applies `source_features` image by image, so the sources [C, H, W] may differ in size. An image whose
-    source is None gets zeros.
+    The sources [C, H, W] may differ in size. A CPU applies `source_features` image by image, and a GPU once
+    for each size. An image whose source is None gets zeros.
     """
     images, codes, height, width = so_far_ICHW.shape
     found_IMF = so_far_ICHW.new_zeros(images, height * width, (WINDOW_CELLS + 1) * codes)
+    batches: dict[object, dict[int, Tensor]] = {}
     for number, source_CHW in enumerate(sources):
         if source_CHW is not None:
-            found_IMF[number] = source_features(source_CHW[None], so_far_ICHW[number, None])[0]
+            batches.setdefault(source_CHW.shape if source_CHW.is_cuda else number, {})[number] = source_CHW
+    for batch in batches.values():
+        rows_I = copy_to_device(torch.tensor(list(batch)), so_far_ICHW.device)
+        found_IMF[rows_I] = source_features(torch.stack(list(batch.values())), so_far_ICHW[rows_I]).to(
+            found_IMF.dtype
+        )
     return found_IMF
 
 

@@ -1,55 +1,21 @@
-"""Define the forms of attention and of a layer with which generation launches fewer kernels on a GPU.
+"""Define the form of a layer with which generation launches fewer kernels on a GPU.
 
-A step of a small model is limited by its kernel launches. These forms compute what the plain ones do, up to
-rounding. A CPU does not use them, because it would only spend more time on padding and copies.
+A step of a small model is limited by its kernel launches. This form computes what the plain one does, up to
+rounding. A CPU does not use it, because it would only spend more time on copies.
 
-Shapes: T positions of a pack or a step, B documents, L positions of the longest document, E hidden width, H
-heads, G key and value heads, X = H + G, D width of a head, F = D / 2.
+Shapes: T positions of a step, E hidden width, H heads, G key and value heads, X = H + G, D width of a head,
+F = D / 2.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager
 
-import numpy as np
 import torch
 from torch import Tensor
 
-from nextscale.model.portable_ops import copy_to_device
-from nextscale.model.transformer.attention import dot_product_attention
 from nextscale.model.transformer.decoder import Decoder, DecoderLayer
-
-_MASK_ALIGNMENT = 16
-"""The multiple to which documents are padded. torch would copy a mask of another width in every layer."""
-
-
-class PaddedAttention:
-    """An attention function that pads the documents of a pack to one length, and handles them in one call.
-
-    Args:
-        spans: the start and the stop of each document in the pack.
-        step_T: the pack's steps on the CPU. A position attends to its own step and to earlier steps.
-        like: a tensor with the device and the dtype of the queries.
-    """
-
-    def __init__(self, spans: Sequence[tuple[int, int]], step_T: Tensor, like: Tensor) -> None:
-        starts_B1, stops_B1 = np.array(spans).T[..., None]
-        longest = -(-int((stops_B1 - starts_B1).max()) // _MASK_ALIGNMENT) * _MASK_ALIGNMENT
-        places_BL = starts_B1 + np.arange(longest)
-        # Padding repeats a document's last position, so that no query is masked entirely.
-        is_real_BL, places_BL = places_BL < stops_B1, np.minimum(places_BL, stops_B1 - 1)
-        steps_BL = step_T.numpy()[places_BL]
-        indices = np.stack([places_BL, steps_BL, np.where(is_real_BL, steps_BL, steps_BL.max() + 1)])
-        self._places_BL, of_queries_BL, of_keys_BL = copy_to_device(torch.from_numpy(indices), like.device)
-        self._real_T = copy_to_device(torch.from_numpy(np.flatnonzero(is_real_BL)), like.device)
-        is_later_B1LL = of_keys_BL[:, None, None] > of_queries_BL[:, None, :, None]
-        self._mask_B1LL = like.new_zeros(is_later_B1LL.shape).masked_fill_(is_later_B1LL, -torch.inf)
-
-    def __call__(self, _layer: int, queries: Tensor, keys: Tensor, values: Tensor, /) -> Tensor:
-        """Compute attention within each document, [T, heads, D] -> [T, H, D]."""
-        q_BLHD, k_BLGD, v_BLGD = (x[self._places_BL] for x in (queries, keys, values))
-        return dot_product_attention(q_BLHD, k_BLGD, v_BLGD, self._mask_B1LL).flatten(0, 1)[self._real_T]
 
 
 @contextmanager

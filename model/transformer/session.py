@@ -20,8 +20,9 @@ from torch import Tensor
 from nextscale.model.portable_ops import copy_to_device
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.transformer.attention import Attend, PackedAttention
+from nextscale.model.transformer.bucketed_attention import BucketedAttention
 from nextscale.model.transformer.chunks import row_chunks
-from nextscale.model.transformer.gpu_steps import PaddedAttention, rotating_together
+from nextscale.model.transformer.gpu_steps import rotating_together
 from nextscale.model.transformer.kv_cache import KeyValueCache
 from nextscale.model.transformer.layout import (
     ImagePart,
@@ -117,9 +118,8 @@ class Session:
 
         Each context's keys and values are copied into all the cache rows that its entry of `groups` lists.
         """
-        on_cpu = pack(contexts, self.model.config)
-        batch = on_cpu.to(self.device)
-        attend = self._prefill_together(groups, on_cpu) if self._on_gpu else self._prefill_each(groups, batch)
+        batch = pack(contexts, self.model.config).to(self.device)
+        attend = self._prefill_together(groups, batch) if self._on_gpu else self._prefill_each(groups, batch)
         rotation = rotations(batch.positions_T3, self.model.config)
         hidden_TE = self._run_layers(self.model.embed(batch), rotation, attend)
         return torch.stack([hidden_TE[stop - 1] for _, stop in batch.spans])
@@ -136,10 +136,10 @@ class Session:
 
         return attend
 
-    def _prefill_together(self, groups: Sequence[Sequence[int]], on_cpu: PackedBatch) -> Attend:
+    def _prefill_together(self, groups: Sequence[Sequence[int]], batch: PackedBatch) -> Attend:
         """Return an attention function whose number of kernels does not depend on the number of documents."""
-        padded = PaddedAttention(on_cpu.spans, on_cpu.step_T, self.model.visual_head.weight)
-        spans = {row: span for group, span in zip(groups, on_cpu.spans, strict=True) for row in group}
+        padded = BucketedAttention(batch)
+        spans = {row: span for group, span in zip(groups, batch.spans, strict=True) for row in group}
         fill = self._cache.prepare_fill(spans)
 
         def attend(layer: int, queries: Tensor, keys: Tensor, values: Tensor, /) -> Tensor:

@@ -72,12 +72,17 @@ def _depends_on_values(operation: Any) -> bool:
     return not tags.isdisjoint(operation.tags)
 
 
+_PRODUCTS = (aten.mm.default, aten.addmm.default, aten.bmm.default, aten.convolution.default)
+
+
 def compute_on_cpu(operation: Any, args: Any, kwargs: Any) -> Any:
     """Run an operator on CPU tensors, even if only GPUs implement it for these arguments."""
     if operation is aten.mm.dtype:  # only GPUs have it
         return torch.mm(args[0].to(args[2]), args[1].to(args[2]))
     if operation in (aten._upsample_bilinear2d_aa.default, aten._upsample_bicubic2d_aa.default):
         return operation(args[0].float(), *args[1:], **kwargs).to(args[0].dtype)  # only GPUs have it in bf16
+    if operation in _PRODUCTS and args[0].dtype == torch.float16:  # Most CPUs are far slower in fp16.
+        return operation(*(x.float() if isinstance(x, Tensor) else x for x in args), **kwargs).half()
     if operation is aten.histc.default:  # only GPUs count integers
         return torch.histc(args[0].float(), *args[1:], **kwargs).to(args[0].dtype)
     return operation(*args, **kwargs)

@@ -7,6 +7,7 @@ from tests.unified_inputs import STAGES, name_sources, shrink_captioned_steps, w
 
 import nextscale
 from nextscale.jobs.train.family_losses import read_family_losses
+from nextscale.jobs.train.so_far import measurements
 
 pytestmark = pytest.mark.chaos
 
@@ -47,13 +48,16 @@ def test_a_small_dataset_continues_the_base_on_a_gpu(published, tmp_path):
     overrides |= {"tokens.views.count": 2, "tokens.batch_size": 4, "tokenizer_evaluation.pictures": 2}
     overrides |= {"tokenizer.min_psnr": 0.01, "tokens.min_psnr": 0, "reinforcement.steps": 1}
     overrides |= {f"stages.{stage}.steps": 3 for stage in STAGES} | {"family_evaluation": None}
-    # A T4 computes in fp32. The real autoencoder would take many minutes in a CPU's emulated bf16.
+    # A T4 computes in fp16. The real autoencoder would take many minutes in a CPU's emulated bf16.
     with pretend_gpu_machine(name="Tesla T4", capability=(7, 5), memory=15 << 30) as jobs:
         project = nextscale.Project("unified", tmp_path / "home", overrides, fit=128)
         project.build().require_whole()
     on_gpu = {key for key, counts in jobs.items() if counts.operators}
     assert on_gpu >= {"tokens/t2i", "tokens/edit", *(f"training/{stage}" for stage in (*STAGES, "rl"))}
     assert {key: counts.reserved_after for key, counts in jobs.items() if counts.reserved_after} == {}
+    for stage in (*STAGES, "rl"):
+        metrics = measurements(project.folders(f"training/{stage}")[0])
+        assert metrics["gradient_scale"].null_count == 0
     (first,) = project.folders("training/pretrain_small")
     photos = read_family_losses(first, 10**6)["t2i"]
     assert photos.start.source.base.startswith("unified-base")

@@ -12,6 +12,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 
 from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.vlm.settings import VlmSettings
 from nextscale.jobs.reinforce.settings import Reinforcement, _reward_gpus
 from nextscale.jobs.train.settings import Stage
 
@@ -47,16 +48,16 @@ def split_batch(
     if training == "tokenizer":  # Even a frozen tokenizer's batch must be a multiple of its workers.
         return _split_images(recipe, gpus, is_fixed)
     if training == "reinforcement" and (rl := recipe.reinforcement):
-        gpus = max(1, gpus - count_actor_gpus(rl))
+        gpus = max(1, gpus - count_actor_gpus(rl, recipe.vlm))
         return _split_items(training, "prompts_per_step", rl.prompts_per_step, rl.workers, gpus, is_fixed)
     if training.startswith("stages.") and (stage := recipe.stages.get(training.removeprefix("stages."))):
         return _split_packs(recipe, training, stage, gpus, is_fixed)
     return None
 
 
-def count_actor_gpus(section: Reinforcement) -> int:
-    """Return the number of GPUs that GRPO's workers must leave to its rollout actors and reward plug-ins."""
-    return section.rollout_actors + math.ceil(_reward_gpus(section))
+def count_actor_gpus(section: Reinforcement, vlm: VlmSettings | None = None) -> int:
+    """Return the number of GPUs that GRPO's workers must leave to its rollout actors and to its rewards."""
+    return section.rollout_actors + math.ceil(_reward_gpus(section, vlm))
 
 
 def _split_items(

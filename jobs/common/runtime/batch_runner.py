@@ -39,7 +39,7 @@ PIXELS_AT_ONCE = 2**20
 
 _RESUMES = "then run again: finished work is kept"
 
-_USABLE_FRACTION = 0.8
+USABLE_FRACTION = 0.8
 """The fraction of a GPU's free memory that a batch is planned to take. The rest is for fragmentation."""
 
 
@@ -50,6 +50,12 @@ def _unchanged(value: Any) -> Any:
 def can_use_gpu() -> bool:
     """Return whether this process may compute on a GPU. In a Ray worker, Ray must have given it the GPU."""
     return not is_worker_without_gpu() and torch.cuda.is_available()
+
+
+def count_free_bytes(device: torch.device | str) -> int:
+    """Return the bytes that this process could still allocate on a CUDA GPU, including torch's own cache."""
+    cached = torch.cuda.memory_reserved(device) - torch.cuda.memory_allocated(device)
+    return torch.cuda.mem_get_info(device)[0] + cached
 
 
 def resolve_device(requested: str, setting: str) -> str:
@@ -245,11 +251,9 @@ class Runner:
 
     def read_free_bytes(self) -> int:
         """Return the GPU memory that a batch may take now, within this worker's fraction of the GPU."""
-        free, total = torch.cuda.mem_get_info(self.device)
-        allocated = torch.cuda.memory_allocated(self.device)
-        cached = torch.cuda.memory_reserved(self.device) - allocated
-        own = min(free + cached, total * self.settings.gpus_per_worker - allocated)
-        return max(0, int(_USABLE_FRACTION * own))
+        own = torch.cuda.mem_get_info(self.device)[1] * self.settings.gpus_per_worker
+        free = min(count_free_bytes(self.device), own - torch.cuda.memory_allocated(self.device))
+        return max(0, int(USABLE_FRACTION * free))
 
     def over_images(self, images: Iterable[AnyImage], *networks: Network) -> list[list[Any]]:
         """Run several networks over images, and return a list of per-image results for each network.

@@ -6,6 +6,7 @@ from collections.abc import Iterator
 from contextlib import suppress
 from functools import partial
 
+import torch
 from pydantic import BaseModel
 
 from nextscale.infra.config.inference import Inference
@@ -19,10 +20,12 @@ from nextscale.jobs.evaluate.families.settings import FamilyEvaluationSettings
 from nextscale.jobs.evaluate.overview.settings import OverviewSettings
 from nextscale.jobs.evaluate.settings import EvaluateSettings, InContextSettings, MetricsSettings, Sampling
 from nextscale.jobs.evaluate.tasks.settings import SOLVED_AT_ONCE, TaskEvaluationSettings
+from nextscale.jobs.generate.batch_size import MAX_IMAGES, choose_gpu_batch
+from nextscale.jobs.generate.device import tokenizer_dtype
 from nextscale.jobs.generate.replay.settings import TEXTS_PER_UNIT, ReplaySettings, ReplayTextSettings
 from nextscale.jobs.plan.estimate import activations
 from nextscale.jobs.plan.estimate.activations import Learner, tokenizer_inference_bytes
-from nextscale.jobs.plan.estimate.loads import Load, Need, Setup, largest_schedule
+from nextscale.jobs.plan.estimate.loads import CUDA_GIB, Load, Need, Setup, largest_schedule
 from nextscale.jobs.plan.estimate.reward_memory import estimate_reward_bytes
 from nextscale.jobs.plan.estimate.training_memory import count_transformer_parameters
 from nextscale.jobs.reinforce.settings import COMPARED_AT_ONCE, CompareSettings
@@ -73,7 +76,7 @@ def inference_loads(setup: Setup, key: str, settings: BaseModel) -> Iterator[Loa
             read = 2 * recipe.curation.edit.in_context.examples + 1
             rows = read * rows_per_image(settings.sampling)
             schedule = largest_schedule(settings.level)
-            cache = activations.generation_bytes(setup.transformer, schedule, rows, setup.dtype)
+            cache = activations.generation_bytes(setup.transformer, schedule, rows, setup.generation_dtype)
             yield _generation(setup, settings.level, 1, settings.sampling, None, more=cache)
         case DrawSettings():
             benchmark = recipe.benchmarks[key.rpartition("/")[2]]
@@ -90,16 +93,28 @@ def inference_loads(setup: Setup, key: str, settings: BaseModel) -> Iterator[Loa
             )
 
 
-def image_generation_bytes(setup: Setup, schedule: ScaleSchedule, sampling: Sampling, images: int) -> float:
+def image_generation_bytes(
+    setup: Setup, schedule: ScaleSchedule, sampling: Sampling, images: int, dtype: torch.dtype | None = None
+) -> float:
     """Return the peak bytes of generating a batch of images, without the transformer's weights.
 
-    Images are decoded after the KV cache is freed, so the larger of the two phases counts.
+    Images are decoded after the KV cache is freed, so the larger of the two phases counts. `dtype` is the
+    transformer's, and by default that of evaluations.
     """
-    rows, size = images * rows_per_image(sampling), setup.dtype.itemsize
-    codes = activations.generation_bytes(setup.transformer, schedule, rows, setup.dtype)
+    dtype = dtype or setup.generation_dtype
+    rows, size = images * rows_per_image(sampling), tokenizer_dtype(dtype).itemsize
+    codes = activations.generation_bytes(setup.transformer, schedule, rows, dtype)
     at_once = min(images, max_decode_batch(schedule))
     decoded_in_fp32 = tokenizer_inference_bytes("decode", setup.decoder, schedule, at_once)
     return max(codes + size * activations.weights(setup.decoder), decoded_in_fp32 * size / 4)
+
+
+def choose_planned_batch(
+    setup: Setup, schedule: ScaleSchedule, sampling: Sampling, held: float, dtype: torch.dtype
+) -> int:
+    """Return the number of images that a GPU generates at once, if other tensors take `held` bytes of it."""
+    free = (setup.hardware.card.gib - CUDA_GIB) * GIB - held
+    return choose_gpu_batch(free, setup.transformer, dtype, schedule, rows_per_image(sampling))
 
 
 def max_decode_batch(schedule: ScaleSchedule) -> int:
@@ -119,7 +134,9 @@ def _generation_without_judges(
 ) -> Load:
     if isinstance(settings, EvaluateSettings):
         own = settings.evaluation
-        return _generation(setup, settings.level, own.samples_per_prompt, own.sampling, settings.refinement)
+        return _generation(
+            setup, settings.level, own.samples_per_prompt, own.sampling, settings.refinement, most=MAX_IMAGES
+        )
     images = 1 if isinstance(settings, OverviewSettings) else SOLVED_AT_ONCE
     return _generation(setup, settings.level, images, settings.sampling, None)
 
@@ -135,7 +152,8 @@ def _generation_with_judges(
         level = settings.level
         images = min(_MEASURED_IMAGES, _MEASURED_TOKENS // largest_schedule(level).tokens)
     refinement = getattr(settings, "refinement", None)
-    return _generation(setup, level, images, settings.sampling, refinement, more=judges)
+    most = settings.samples if isinstance(settings, CompareSettings) else MAX_IMAGES
+    return _generation(setup, level, images, settings.sampling, refinement, more=judges, most=most)
 
 
 def _generation(
@@ -146,13 +164,20 @@ def _generation(
     refinement: Refinement | None,
     workers: int | None = 1,
     more: float = 0,
+    most: int | None = None,
 ) -> Load:
+    """Return the memory model of generating `images` at once, with `more` bytes for other networks.
+
+    With `most`, the job fills the GPU's memory with up to that many images, unless it has a `refinement`.
+    """
     schedule = largest_schedule(level)
     held = (
-        setup.dtype.itemsize * count_transformer_parameters(Learner(setup.transformer)).whole
+        setup.generation_dtype.itemsize * count_transformer_parameters(Learner(setup.transformer)).whole
         + _diffusion_bytes(setup, refinement, schedule)
         + more
     )
+    if most and not refinement:
+        images = min(most, choose_planned_batch(setup, schedule, sampling, held, setup.generation_dtype))
     need = setup.of_batches(
         lambda n: held + image_generation_bytes(setup, schedule, sampling, n), images, workers
     )
@@ -170,7 +195,7 @@ def _replay(setup: Setup, settings: ReplaySettings | ReplayTextSettings) -> Load
 
 def _text_generation(setup: Setup, tokens: int) -> Load:
     """Return the memory model of writing texts of `tokens` tokens: weights, KV cache and logits."""
-    config, size = setup.transformer, setup.dtype.itemsize
+    config, size = setup.transformer, setup.generation_dtype.itemsize
     held = size * count_transformer_parameters(Learner(config)).whole
     cache = 2 * config.layers * config.kv_heads * config.head_width * (activations.PROMPT_TOKENS + tokens)
     # Sampling holds a few fp32 copies of the logits.

@@ -83,8 +83,13 @@ class Setup:
 
     @property
     def dtype(self) -> torch.dtype:
-        """The dtype that the transformer computes in. Generation also keeps its weights in this dtype."""
+        """The dtype that the transformer trains in, unless its `gpu_precision` is `fp32`."""
         return self.choose_dtype(self.hardware.allows_fp16)
+
+    @property
+    def generation_dtype(self) -> torch.dtype:
+        """The dtype in which evaluations keep the transformer's weights."""
+        return torch.float32 if self.recipe.inference.precision == "fp32" else self.dtype
 
     def choose_dtype(self, allow_fp16: bool) -> torch.dtype:
         """Return the dtype in which the GPUs run a network, given whether the network is safe in fp16."""

@@ -22,6 +22,7 @@ from nextscale.jobs.common.media.tensors import computing_on
 from nextscale.jobs.common.models.load import load_text, preset_config
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.runtime.batch_runner import ON_CPU, Runner
+from nextscale.jobs.common.runtime.fp16_networks import is_safe_in_fp16
 from nextscale.jobs.plan.estimate.activations import Learner, count_parameters
 from nextscale.jobs.plan.estimate.training_memory import count_transformer_parameters
 from nextscale.jobs.tokenize.diffusion.settings import BackboneSettings
@@ -187,7 +188,8 @@ def tokenizer_pass(
 
     # VGG-16 runs on the image and on its reconstruction, and backpropagates to the reconstruction.
     vgg_flops = perceptual * 3 * _VGG_FLOPS_PER_PIXEL * pictures * schedule.height * schedule.width
-    return replace(counted(build, vgg_flops), runner=runner)
+    allows_fp16 = task in ("encode", "decode") and is_safe_in_fp16(config.autoencoder)
+    return replace(counted(build, vgg_flops), runner=runner, allows_fp16=allows_fp16)
 
 
 def small_decoder_pass(files: SmallDecoderFiles, schedule: ScaleSchedule) -> Pass:

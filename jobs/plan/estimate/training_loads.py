@@ -10,9 +10,11 @@ import torch
 from pydantic import BaseModel
 
 from nextscale.jobs.common.models.resolve import find_export
+from nextscale.jobs.generate.device import tokenizer_dtype
 from nextscale.jobs.plan.estimate import activations
 from nextscale.jobs.plan.estimate.activations import PROMPT_TOKENS, Learner, tokenizer_inference_bytes
 from nextscale.jobs.plan.estimate.inference_loads import (
+    choose_planned_batch,
     image_generation_bytes,
     max_decode_batch,
     rows_per_image,
@@ -76,7 +78,7 @@ def _stage_load(setup: Setup, settings: TrainSettings) -> Load:
             optimizer=stage.optimizer,
             workers=workers,
             batches=math.ceil(stage.packs_per_step / workers),
-            dtype=torch.float32 if stage.gpu_precision == "fp32" else setup.dtype,
+            dtype=_choose_dtype(setup, stage.gpu_precision),
             bucketed=not has_flex_attention(setup.hardware.card.capability),
         )
         return setup.of_training(training.peak, workers, *training.host)
@@ -109,7 +111,8 @@ def _reinforcement_load(setup: Setup, settings: ReinforceSettings) -> Load:
     schedule, own = largest_schedule(settings.level), settings.reinforcement
     context = PROMPT_TOKENS + schedule.tokens * isinstance(own.prompts, SceneEdits)
     workers, scored = setup.workers(own.workers), sum(schedule.lengths[: own.scales])
-    size = setup.dtype.itemsize
+    dtype = _choose_dtype(setup, own.gpu_precision)
+    size = dtype.itemsize
     rewards = 0 if own.rollout_actors else estimate_reward_bytes(setup.recipe, settings)
 
     def need(section: Reinforcement) -> Need:
@@ -125,16 +128,17 @@ def _reinforcement_load(setup: Setup, settings: ReinforceSettings) -> Load:
             batches=math.ceil(own.prompts_per_step / workers) * math.ceil(own.pictures_per_prompt / images),
             compiled=False,
             scored=rows * scored,
-            dtype=setup.dtype,
+            dtype=dtype,
             bucketed=not has_flex_attention(setup.hardware.card.capability),
         )
         weights, peak = (
             count_transformer_parameters(learner),
-            training.peak + size * activations.weights(setup.decoder),
+            training.peak + tokenizer_dtype(dtype).itemsize * activations.weights(setup.decoder),
         )
         if not section.rollout_actors:
             peak = max(
-                peak, training.state + image_generation_bytes(setup, schedule, section.sampling, images)
+                peak,
+                training.state + image_generation_bytes(setup, schedule, section.sampling, images, dtype),
             )
             peak += rewards
         reference = size * weights.whole * bool(section.kl_weight and not rank)
@@ -150,10 +154,12 @@ def _reinforcement_load(setup: Setup, settings: ReinforceSettings) -> Load:
 
 def _rollout_load(setup: Setup, settings: ReinforceSettings) -> Load:
     schedule, own = largest_schedule(settings.level), settings.reinforcement
-    model = setup.dtype.itemsize * count_transformer_parameters(Learner(setup.transformer)).whole
+    dtype = _choose_dtype(setup, own.gpu_precision)
+    model = dtype.itemsize * count_transformer_parameters(Learner(setup.transformer)).whole
+    most = math.ceil(own.prompts_per_step / own.rollout_actors) * own.pictures_per_prompt
     need = setup.of_batches(
-        lambda images: model + image_generation_bytes(setup, schedule, own.sampling, images),
-        min(own.pictures_per_batch, own.pictures_per_prompt),
+        lambda images: model + image_generation_bytes(setup, schedule, own.sampling, images, dtype),
+        min(most, choose_planned_batch(setup, schedule, own.sampling, model, dtype)),
         own.rollout_actors,
     )
     return Load(lambda _: need, role="rollouts")
@@ -225,6 +231,10 @@ def _diffusion_load(setup: Setup, settings: DiffusionSettings) -> Load:
     ways = product((False, True), [None, *halves(share)[1:]])
     defaults = [{"gradient_checkpointing": on, "pictures_at_once": n} for on, n in ways]
     return Load(need, settings.stage, f"diffusion.{name}", "stage", defaults)
+
+
+def _choose_dtype(setup: Setup, gpu_precision: str) -> torch.dtype:
+    return torch.float32 if gpu_precision == "fp32" else setup.dtype
 
 
 def _pad_length(positions: int) -> int:

@@ -55,7 +55,7 @@ def _list_trainings(recipe: Recipe, pending: Collection[str]) -> Iterator[_Train
                 f"stages.{name}", stage.workers, stage.min_workers, 0, "packs_per_step", stage.packs_per_step
             )
     if (rl := recipe.reinforcement) and RL_TRAINING in pending:
-        actors = count_actor_gpus(rl)
+        actors = count_actor_gpus(rl, recipe.vlm)
         yield _Training(
             "reinforcement", rl.workers, None, actors, "prompts_per_step", rl.prompts_per_step, "batches"
         )

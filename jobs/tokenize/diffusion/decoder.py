@@ -72,6 +72,7 @@ class DiffusionDecoder(nn.Module):
     ) -> None:
         super().__init__()
         self.backbone = build_backbone(backbone, frozen or compute_dtype(torch.device(device)))
+        self._sampling_dtype = frozen
         self.config, upscale = config, config.upscale
         # If a code cell covers several latent cells, each of them gets its own projection.
         side = max(1, round(config.cell / self.backbone.autoencoder.stride))
@@ -135,13 +136,13 @@ class DiffusionDecoder(nn.Module):
         generator = torch.Generator().manual_seed(seed)
         latents_1Lyx = torch.randn(1, backbone.autoencoder.channels, *cells, generator=generator).to(device)
         sampler = backbone.sampler(sampling.steps, cells[0] * cells[1])
-        with mixed_precision(device):
+        with mixed_precision(device, self._sampling_dtype):
             condition_1Zyx = self.condition(features_1Fhw, cells)
             inputs = [(condition_1Zyx, caption), (condition_1Zyx, ""), (torch.zeros_like(condition_1Zyx), "")]
             guided = zip(sampling.weights, inputs, strict=True)
             passes = [(weight, given, backbone.read([text])) for weight, (given, text) in guided if weight]
         for time in sampler.timesteps:
-            with mixed_precision(device):
+            with mixed_precision(device, self._sampling_dtype):
                 output_1Lyx = sum(
                     weight * backbone.predict(latents_1Lyx, time[None].to(device), condition, text).float()
                     for weight, condition, text in passes
@@ -202,8 +203,9 @@ class DiffusionDecoder(nn.Module):
         with published_folder(name) as folder:
             try:
                 config = TypeAdapter(DecoderConfig).validate_json(Path(folder, _CONFIG).read_bytes())
-                require_memory(outline(backbone, config, device), torch.device(device), trains=False)
-                decoder = cls(backbone, config, device)
+                frozen = _choose_sampling_dtype(outline(backbone, config, device), torch.device(device))
+                require_memory(outline(backbone, config, device, frozen), torch.device(device), trains=False)
+                decoder = cls(backbone, config, device, frozen)
                 with explain_lfs_pointers(folder):
                     decoder.restore(load_file(Path(folder, WEIGHTS_FILE)))
             except (OSError, ValueError, SafetensorError) as error:
@@ -236,6 +238,15 @@ def require_memory(decoder: DiffusionDecoder, device: torch.device, *, trains: b
         what = f"{'training' if trains else 'generating with'} it takes more than {needed / 2**30:.1f} GiB"
         fix = "Use a larger GPU or a smaller backbone"
         raise_unless_check_is_off(UserError(f"{what}, and {place} has {there / 2**30:.1f} free", WHERE, fix))
+
+
+def _choose_sampling_dtype(decoder: DiffusionDecoder, device: torch.device) -> torch.dtype:
+    """Return the device's dtype for a decoder, or bf16 if its weights would take half of a GPU's memory.
+
+    An old GPU only emulates bf16, but a large backbone would not fit it in fp32.
+    """
+    is_large = device.type == "cuda" and 2 * sum(one.nbytes for one in decoder.parameters()) > _memory(device)
+    return torch.bfloat16 if is_large else compute_dtype(device)
 
 
 def _memory(device: torch.device) -> int:

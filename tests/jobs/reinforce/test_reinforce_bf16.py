@@ -1,4 +1,4 @@
-"""As on a GPU, the policy is loaded in bf16 and DeepSpeed updates it; what is published stays fp32."""
+"""As on a GPU, the policy is loaded in half precision and DeepSpeed updates it; what is published stays fp32."""
 
 from __future__ import annotations
 
@@ -8,13 +8,15 @@ import torch.distributed as dist
 
 from nextscale.jobs.common.models.load import load_transformer
 from nextscale.jobs.reinforce import run
+from nextscale.jobs.train.deepspeed_setup import import_deepspeed
 from nextscale.jobs.train.engine import start_engine
 from nextscale.model.tokenizer import ImageTokenizer
 
 
 @pytest.mark.chaos
 @pytest.mark.parametrize("adapter_rank", [0, 2])
-def test_the_fp32_weights_keep_their_precision(adapter_rank, reinforce, models, tmp_path, monkeypatch):
+@pytest.mark.parametrize("dtype", [torch.bfloat16, torch.float16])
+def test_the_fp32_weights_keep_their_precision(adapter_rank, dtype, reinforce, models, tmp_path, monkeypatch):
     loaded = set()
 
     def with_deepspeed(model, world, _zero_stage, *arguments, **options):
@@ -23,12 +25,15 @@ def test_the_fp32_weights_keep_their_precision(adapter_rank, reinforce, models, 
 
     if not dist.is_initialized():
         dist.init_process_group("gloo", store=dist.HashStore(), rank=0, world_size=1)
-    monkeypatch.setattr(run, "how_to_compute", lambda _: (torch.bfloat16, None))
+    monkeypatch.setattr(run, "choose_training_dtype", lambda *_: dtype)
+    # DeepSpeed refuses fp16 on a CPU that only emulates it.
+    accelerator = type(import_deepspeed(torch.device("cpu")).get_accelerator())
+    monkeypatch.setattr(accelerator, "is_fp16_supported", lambda _: True)
     monkeypatch.setattr(run, "start_engine", with_deepspeed)
     reinforce(steps=1, learning_rate=1e-6, adapter_rank=adapter_rank, kl_weight=0.1)
     before, after = (load_transformer(where).state_dict() for where in (models[0], str(tmp_path / "out")))
     moved = max(float((after[name] - weight).abs().max()) for name, weight in before.items())
-    assert loaded == {torch.bfloat16}
+    assert loaded == {dtype}
     assert moved == 0 if adapter_rank else 0 < moved < 2e-6
     assert max(float((weight.bfloat16() - weight).abs().max()) for weight in before.values()) > 1e-4
 

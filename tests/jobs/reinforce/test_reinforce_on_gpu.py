@@ -6,10 +6,12 @@ from pathlib import Path
 
 import numpy as np
 import pytest
+import torch
 from tests.jobs.support import LEVEL
 from tests.model.pretend_gpu import pretend_gpu
 from tests.pretend_gpu_machine import pretend_gpu_machine
 
+from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, Resources
 from nextscale.infra.launching.launch import InProcessLauncher
 from nextscale.infra.outputs.manifest import read_table
@@ -20,6 +22,8 @@ from nextscale.jobs.reinforce.policy import start_generator
 from nextscale.jobs.reinforce.prompts import Prompt
 from nextscale.jobs.reinforce.settings import Reinforcement, ReinforceSettings, ServedReward
 from nextscale.jobs.train.loop import Task
+from nextscale.jobs.train.loss_scale import INITIAL_SCALE
+from nextscale.model.transformer.loss import OutputHead
 
 
 def make_settings(**changes):
@@ -51,8 +55,8 @@ def test_groups_that_share_a_batch_are_those_that_a_cpu_generates_one_by_one(mod
     assert not np.array_equal(found[0][0].codes_GCN, expected[1][0].codes_GCN)
 
 
-def train_on_gpu(models, judge, folder: Path, **changes):
-    """Return the metrics of each step, and the number of backward passes."""
+def train_on_gpu(models, judge, folder: Path, capability=(6, 1), **changes):
+    """Return the metrics of each step, and the number of backward passes. By default the card uses fp32."""
     rewards = {"bright": ServedReward(url=judge.url)}
     settings = make_settings(
         prompts=["a cat", "a red dog", "a star"], prompts_per_step=3, rewards=rewards, **changes
@@ -65,7 +69,7 @@ def train_on_gpu(models, judge, folder: Path, **changes):
         settings=settings,
         resources=Resources(gpus=1),
     )
-    with pretend_gpu_machine(capability=(6, 1)) as jobs:  # This card computes in fp32.
+    with pretend_gpu_machine(capability=capability) as jobs:
         InProcessLauncher().run("nextscale.jobs.reinforce.run:run", spec, SilentReporter())
     passes = jobs["training/rl"].operators["_log_softmax_backward_data.default"]
     return read_table(str(folder / "data/metrics.parquet")).to_pydict(), passes
@@ -79,3 +83,32 @@ def test_the_groups_of_a_step_share_a_micro_batch_unless_the_settings_save_memor
     for name in ("gradient_norm", "entropy", "kl", "reward/bright"):
         assert found[name] == pytest.approx(expected[name], rel=1e-3, abs=1e-7)
     assert found["gradient_norm"][0] != pytest.approx(found["gradient_norm"][1], rel=1e-3)
+
+
+@pytest.mark.integration
+def test_a_t4_skips_an_overflow_and_keeps_its_loss_scale_for_a_longer_training(models, judge, tmp_path):
+    def overflow_once(module, _inputs, result):
+        if isinstance(module, OutputHead) and result.requires_grad:
+            result.register_hook(lambda gradient: gradient * torch.inf)
+            hook.remove()
+
+    constant = {"capability": (7, 5), "final_learning_rate": 1}
+    with torch.nn.modules.module.register_module_forward_hook(overflow_once) as hook:
+        train_on_gpu(models, judge, tmp_path / "rl/short", **constant)
+    found, passes = train_on_gpu(models, judge, tmp_path / "rl/long", steps=3, **constant)
+    assert passes == 1  # The first two steps come from the checkpoint.
+    assert found["gradient_scale"] == [INITIAL_SCALE, INITIAL_SCALE / 2, INITIAL_SCALE / 2]
+    assert found["overflow"] == [1, None, None]
+    assert all(norm > 0 for norm in found["gradient_norm"][1:])
+
+
+@pytest.mark.integration
+def test_rollouts_that_overflow_on_a_t4_name_the_setting_with_which_they_work(models, judge, tmp_path):
+    def exceed_fp16(module, _inputs, result):
+        return result * 2**20 / 2**20 if isinstance(module, torch.nn.RMSNorm) else None
+
+    with torch.nn.modules.module.register_module_forward_hook(exceed_fp16):
+        with pytest.raises(UserError, match=r"overflow float16.*--set reinforcement.gpu_precision=fp32"):
+            train_on_gpu(models, judge, tmp_path / "rl", (7, 5), steps=1)
+        found, _ = train_on_gpu(models, judge, tmp_path / "rl", (7, 5), steps=1, gpu_precision="fp32")
+    assert "gradient_scale" not in found

@@ -364,3 +364,14 @@ def test_a_plan_on_a_t4_counts_the_transformer_in_fp16_and_a_trained_tokenizer_i
     assert speeds["training/alignment"] == pytest.approx(0.4 * 65, rel=0.1)
     assert speeds["tokens/t2i"] == pytest.approx(0.4 * 8.1 / 4, rel=0.1)
     assert not any("more than the Tesla T4" in line for line in found["warnings"])
+
+
+@pytest.mark.integration
+def test_an_evaluation_is_planned_with_batches_that_follow_the_card(project_of):
+    key, project = "evaluation/pretrain_256/fixed_prompts", project_of("one-gpu")
+    settings = settings_of(project, job_assets(project.recipe))[key]
+    small, large = (
+        Fitter(project.recipe, Hardware(Card("card", gib), 1)).fit(key, settings)[1][0] for gib in (4, 24)
+    )
+    assert (small.problem, large.problem) == (None, None)
+    assert large.need.gpu > 2 * small.need.gpu

@@ -311,6 +311,15 @@ def test_a_trained_decoder_uses_bfloat16_only_on_a_gpu_that_has_it(
     assert frozen == products == {dtype}
 
 
+def test_a_decoder_that_is_too_large_for_a_t4_in_fp32_keeps_its_frozen_parts_in_bfloat16(
+    backbones: Backbones, decoders: Decoders, tmp_path
+) -> None:
+    decoders["flux"].save(tmp_path)
+    with pretend_gpu(capability=(7, 5), memory=sum(one.nbytes for one in decoders["flux"].parameters()) - 1):
+        network = DiffusionDecoder.load(str(tmp_path), backbones["flux"], "cuda").backbone.network
+    assert {weight.dtype for weight in network.parameters() if not weight.requires_grad} == {torch.bfloat16}
+
+
 def copied(backbone: Any, folder: Path) -> Any:
     shutil.copytree(backbone.pretrained, folder / "model")
     return backbone.model_copy(update={"pretrained": str(folder / "model")})
