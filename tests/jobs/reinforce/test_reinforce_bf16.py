@@ -1,4 +1,4 @@
-"""As on a GPU, the policy is loaded in half precision and DeepSpeed updates it; what is published stays fp32."""
+"""As on a GPU, DeepSpeed updates a policy in half precision, and the published weights stay in fp32."""
 
 from __future__ import annotations
 

@@ -104,9 +104,9 @@ def test_a_leak_through_the_mask_or_through_the_inputs_would_be_found(monkeypatc
         assert find_leaks(
             make_model(passes=8, max_positions=999), SQUARE
         )  # Layouts are cached by configuration.
-    describe = passes_module._describe_passes
+    describe = passes_module.describe_passes
     monkeypatch.setattr(
-        passes_module, "_describe_passes", lambda *key: (describe(*key)[0] * 0 + 1, describe(*key)[1])
+        passes_module, "describe_passes", lambda *key: (describe(*key)[0] * 0 + 1, describe(*key)[1])
     )
     assert find_leaks(make_model(passes=8), SQUARE)
 

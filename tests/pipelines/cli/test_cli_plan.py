@@ -218,7 +218,7 @@ def test_a_published_encoder_is_planned_in_its_own_size(published):
     assert encoder_pass("./nowhere") is None
 
 
-@pytest.mark.parametrize(("card", "peak"), [("T4", 8.1), ("A100-80", 312), ("24", 989)])
+@pytest.mark.parametrize(("card", "peak"), [("T4", 65), ("A100-80", 312), ("24", 989)])
 def test_a_card_is_assumed_to_reach_two_fifths_of_its_peak_in_its_own_precision(card, peak):
     assert assume_tflops(parse_card(card, "--card")) == pytest.approx(0.4 * peak, rel=0.02)
 
