@@ -64,7 +64,7 @@ def test_all_cells_run_and_show_the_results(tmp_path):
     for key in (
         "training/pretrain_large",
         "training/rl",
-        "evaluation/rl/fixed_prompts",
+        "evaluation/rl/fixed_prompts**: samples",
         "pretrain_large/families",
     ):
         assert any(key in title for title in titles), key
