@@ -101,7 +101,7 @@ stages:
     new_learning_rate: 1e-3
     # The head shares these weights. AdamW would move the rows of all the words that a batch lacks at the full rate.
     embedding_learning_rate: 0
-    offload_optimizer: null   # only on a GPU that is too small without it, such as a T4
+    offload_optimizer: null   # only on a GPU that is too small without it
     warmup_steps: 10
     decay: 0           # the next stage goes on at the same rate
     packing: *packing
