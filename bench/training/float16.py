@@ -59,12 +59,11 @@ def prepare(steps: int) -> tuple[NextScaleTransformer, list[PackedBatch], Packed
     text, tokenizer = load_text(NAME), nextscale.load("builtin", device="cpu").tokenizer
     model = new_transformer(Model(pretrained=NAME), tokenizer).train()
     _, schedule, codes_BN = generate_examples()
-    images: list[list[Part]]
-    held_out: list[Part]
-    *images, held_out = (
+    examples: list[list[Part]] = [
         [TextPart(text.encode(prompt), False), ImagePart(schedule, codes_N, codes_N)]
         for prompt, codes_N in zip(PROMPTS, codes_BN.numpy(), strict=True)
-    )
+    ]
+    *images, held_out = examples
     *texts, held_out_text = ([TextPart(text.encode(one)[:96])] for one in read_paragraphs())
     documents: list[Sequence[Sequence[Part]]] = [
         [texts[step % len(texts)], images[step % len(images)]] for step in range(steps)

@@ -29,10 +29,10 @@ class Inference(Section):
     runs out of memory.
     """
     precision: Literal["auto", "fp32", "bf16"] = "auto"
-    """The floating-point precision. `auto` uses bf16 on GPUs that support it, and fp32 elsewhere.
+    """The floating-point precision. `auto` uses bf16 on GPUs that support it, and fp32 on CPUs.
 
-    On a T4 or a V100, `auto` runs a published autoencoder and a local VLM in fp16 where that is safe. On any
-    GPU, `fp32` also applies to the transformer in evaluations.
+    A T4 or a V100 uses fp32 too, or fp16 for a published autoencoder or a local VLM that is safe in it. On
+    any GPU, `fp32` also applies to the transformer in evaluations.
 
     On a CPU, `bf16` is faster only with native instructions, so the recipes `photos` and `folder` choose it
     by the machine. Quantisers and heads always compute in fp32.

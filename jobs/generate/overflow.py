@@ -11,6 +11,7 @@ from typing import TypeVar
 
 import torch
 
+from nextscale.infra.hardware.out_of_memory import OutOfMemoryError
 from nextscale.infra.notices import Notice, warn
 from nextscale.jobs.generate.out_of_memory import within_memory
 from nextscale.model.transformer.model import NextScaleTransformer
@@ -44,7 +45,14 @@ def convert_to_fp32(model: NextScaleTransformer) -> None:
         OutOfMemoryError: the model does not fit in float32.
     """
     what, fix = "use float32, which this model needs", "Set `device` to a larger GPU or to cpu"
-    within_memory(model.float, what, model.lm_head.weight.device, fix)
+    device = model.lm_head.weight.device
+    try:
+        within_memory(model.float, what, device, fix)
+    except OutOfMemoryError:
+        # Some weights are in float32 already, and a server goes on with this model. The GPU is too full to
+        # convert them back there.
+        model.cpu().half().to(device)
+        raise
     warn(Notice(OVERFLOW_NOTICE))
 
 

@@ -2,7 +2,7 @@
 
 Round r is generated with exactly the weights from the start of round r - lag. Without rollout actors, each
 worker generates and scores its own groups. Otherwise the actors do so, directed by the first worker. Both
-setups give the same groups.
+setups give the same groups, up to rounding on a GPU.
 """
 
 from __future__ import annotations
@@ -17,6 +17,7 @@ from functools import partial
 
 import numpy as np
 import pyarrow as pa
+import torch
 from torch import Tensor
 
 from nextscale.infra.errors import UserError
@@ -42,7 +43,7 @@ from nextscale.jobs.reinforce.prompts import Prompt, open_picture, read_prompts
 from nextscale.jobs.reinforce.reliability import report_reliability
 from nextscale.jobs.reinforce.reward_encoders import RewardEncoders, find_semantic_encoder
 from nextscale.jobs.reinforce.rewards import Judge, Pictures, Score, open_judge, score, try_judge
-from nextscale.jobs.reinforce.settings import USED_IMAGES, PluginReward, ReinforceSettings
+from nextscale.jobs.reinforce.settings import USED_IMAGES, PluginReward, ReinforceSettings, Reward, TextReward
 from nextscale.jobs.train.loader import PackOrder
 from nextscale.jobs.train.loop import Task
 from nextscale.jobs.train.world import World
@@ -208,6 +209,10 @@ class Rollouts:
         """Score the next of the rollouts, which answers `order`. A batch's first group gets its time."""
         start = time.monotonic()
         drawn, pictures = next(rollouts)
+        if self._world.device.type == "cuda" and any(
+            map(_has_own_gpu_memory, self._section.rewards.values())
+        ):
+            torch.cuda.empty_cache()  # The rollouts may have filled the GPU.
         middle = time.monotonic()
         group = self._panel.judge(order, drawn, lambda name: self._score(name, order.prompt, pictures))
         seconds = {"rollout": middle - start, "reward": time.monotonic() - middle}
@@ -282,3 +287,8 @@ class Rollouts:
             self._actors.close()
         self._drawing.shutdown(cancel_futures=True)
         self._threads.shutdown(cancel_futures=True)
+
+
+def _has_own_gpu_memory(reward: Reward) -> bool:
+    """Return whether a reward allocates GPU memory outside this process's torch, as a plug-in and OCR do."""
+    return isinstance(reward, TextReward) or (isinstance(reward, PluginReward) and reward.gpus > 0)

@@ -19,7 +19,7 @@ MOST_IN_BUCKET = 500_000_000
 This is DeepSpeed's default.
 """
 MOST_IN_LONE_BUCKET = 2**24
-"""The same limit for a single process in fp16 under ZeRO 1, which sends nothing, and has little memory."""
+"""The maximum bucket size for one fp16 process under ZeRO 1, for which a bucket only takes memory."""
 _NO_COMPILER = "TORCHDYNAMO_DISABLE"
 _BUCKETS = 8
 """The minimum number of reduction buckets, unless a tensor is too large for that.

@@ -230,7 +230,9 @@ class _LocalEngine:
         norm_on_device = _compute_norm([p.grad for p in trained if p.grad is not None])
         self._scaler.update()
         norm = float(norm_on_device)  # This is the update's only wait for a GPU's computations.
-        if state := self._scaler.state_dict():
+        if self.loss_scale and _has_forward_overflow(self._world, reports, norm):
+            self._set_loss_scale(self.loss_scale)
+        elif state := self._scaler.state_dict():
             self.loss_scale = LossScale(state["scale"], state["_growth_tracker"])
         if norm > GRADIENT_CLIP:
             nn.utils.clip_grads_with_norm_(trained, GRADIENT_CLIP, norm_on_device)
@@ -261,9 +263,12 @@ class _LocalEngine:
             parameter.data.copy_(tensors[name])
             self._optimizer.restore_state(name, parameter, tensors, steps)
         if self.loss_scale and (saved := read_loss_scale(tensors)):
-            self.loss_scale = LossScale(saved.scale, saved.good_steps % GROWTH_INTERVAL)
-            own = {"scale": saved.scale, "_growth_tracker": self.loss_scale.good_steps}
-            self._scaler.load_state_dict(self._scaler.state_dict() | own)
+            self._set_loss_scale(saved)
+
+    def _set_loss_scale(self, state: LossScale) -> None:
+        self.loss_scale = LossScale(state.scale, state.good_steps % GROWTH_INTERVAL)
+        own = {"scale": state.scale, "_growth_tracker": self.loss_scale.good_steps}
+        self._scaler.load_state_dict(self._scaler.state_dict() | own)
 
     def save_model(self, folder: str) -> None:
         if self._world.rank == 0:
@@ -417,11 +422,13 @@ class _ZeroEngine:
             self._engine.backward(loss, scale_wrt_gas=False)
             self._engine.step()  # updates the weights only after the last batch
             reports.append(report)
-        if self.loss_scale:
-            scaler = self._engine.optimizer.loss_scaler
-            self.loss_scale = LossScale(scaler.cur_scale, scaler.cur_iter - scaler.last_overflow_iter - 1)
         has_overflowed = self.loss_scale and self._engine.optimizer.overflow
         norm = math.inf if has_overflowed else float(self._engine.get_global_grad_norm())
+        if self.loss_scale and _has_forward_overflow(self._world, reports, norm):
+            self._set_loss_scale(self.loss_scale)
+        elif self.loss_scale:
+            scaler = self._engine.optimizer.loss_scaler
+            self.loss_scale = LossScale(scaler.cur_scale, scaler.cur_iter - scaler.last_overflow_iter - 1)
         if self._offload and not math.isfinite(norm):
             # DeepSpeed skips the update in this case, but would add the next step's gradients to these.
             gradients = self._engine.optimizer.averaged_gradients
@@ -480,8 +487,11 @@ class _ZeroEngine:
         }
         self._assign(self._world.read_once(tensors, shapes))
         if self.loss_scale and (saved := self._world.on_first(partial(read_loss_scale, tensors))):
-            self.loss_scale, scaler = saved, optimizer.loss_scaler
-            scaler.cur_scale, scaler.cur_iter, scaler.last_overflow_iter = saved.scale, saved.good_steps, -1
+            self._set_loss_scale(saved)
+
+    def _set_loss_scale(self, state: LossScale) -> None:
+        self.loss_scale, scaler = state, self._engine.optimizer.loss_scaler
+        scaler.cur_scale, scaler.cur_iter, scaler.last_overflow_iter = state.scale, state.good_steps, -1
 
     def _assign(self, tensors: Iterable[tuple[str, Tensor]]) -> None:
         """Overwrite the fp32 weights and optimizer state, then refresh the forward pass's weights."""
@@ -551,6 +561,14 @@ def _compute_norm(gradients: list[Tensor]) -> Tensor:
         norms = torch.cat([torch.linalg.vector_norm(gradient, dim=-1).flatten() for gradient in gradients])
     norm: Tensor = torch.linalg.vector_norm(norms, dtype=torch.float64)
     return norm
+
+
+def _has_forward_overflow(world: World, reports: Sequence[Any], norm: float) -> bool:
+    """Return whether a step's loss is not finite in any process. All processes must call this together.
+
+    A lower loss scale cannot prevent that, and would only make the gradients of other steps underflow.
+    """
+    return not math.isfinite(norm) and not world.all(all(one.loss_sum.isfinite() for one in reports))
 
 
 def _list_scale_state(engine: Engine) -> list[tuple[str, Tensor]]:

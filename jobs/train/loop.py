@@ -261,8 +261,9 @@ def _mark_if_skipped(world: World, row: Row, most_norm: float) -> Row:
         return row
     finite = {name: value for name, value in row.items() if math.isfinite(value)}
     if SCALE_METRIC in row and not math.isfinite(norm):
-        lowered = f"the loss scale is halved to {row[SCALE_METRIC] / 2:g}"
-        world.log(f"step {row['step']:.0f} is skipped: its gradient overflowed float16, so {lowered}")
+        why = f"its gradient overflowed float16, so the loss scale is halved to {row[SCALE_METRIC] / 2:g}"
+        why = why if "loss" in finite else "the model's activations overflowed float16"
+        world.log(f"step {row['step']:.0f} is skipped: {why}")
         return finite | {"skipped": 1.0, OVERFLOW_METRIC: 1.0}
     why = f"{norm:.3g}, above {most_norm:.3g}" if math.isfinite(norm) else "not finite"
     world.log(f"step {row['step']:.0f} is skipped: its gradient norm is {why}")

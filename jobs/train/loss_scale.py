@@ -25,8 +25,8 @@ GROWTH_INTERVAL = 200
 MIN_SCALE = 1.0
 """The loss scale at which an overflow stops the training. A lower scale would lose most gradients."""
 
-MAX_FORWARD_OVERFLOWS = 3
-"""The number of consecutive non-finite losses that stop the training, since no scale affects the loss."""
+MAX_FORWARD_OVERFLOWS, FORWARD_WINDOW = 3, 100
+"""The number of non-finite losses, within so many steps, that stop the training. No scale avoids them."""
 
 SCALE_STATE = "loss_scale/state"
 """The name of a checkpoint's `LossScale`. Only a training in fp16 stores it."""
@@ -57,12 +57,12 @@ def describe_overflows(rows: Sequence[Row], steps: int) -> str | None:
 
     `rows` holds the metrics of the steps so far, without their non-finite values. The last step overflowed.
     """
-    if rows[-1][SCALE_METRIC] <= MIN_SCALE:
+    if "loss" in rows[-1] and rows[-1][SCALE_METRIC] <= MIN_SCALE:
         return f"the gradient overflows float16 even at a loss scale of {rows[-1][SCALE_METRIC]:g}"
     # At the last step one non-finite loss is enough, since no later step can show that the weights work.
     is_last = len(rows) == steps
-    count = 1 if is_last else MAX_FORWARD_OVERFLOWS
-    if len(rows) >= count and all("loss" not in row for row in rows[-count:]):
+    count = sum("loss" not in row for row in rows[-FORWARD_WINDOW:])
+    if "loss" not in rows[-1] and (is_last or count >= MAX_FORWARD_OVERFLOWS):
         return "the model's activations overflow float16"
     if is_last and (lost := sum(OVERFLOW_METRIC in row for row in rows)) > steps / 2:
         return f"the gradient overflowed float16 in {lost} of {steps} steps"

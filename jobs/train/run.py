@@ -6,6 +6,7 @@ the job's entry point, and `train` runs in each worker.
 
 from __future__ import annotations
 
+import math
 import zlib
 from collections.abc import Callable, Generator, Iterator, Sequence
 from dataclasses import replace
@@ -336,12 +337,12 @@ class _Trainer:
         is_resumed = self._world.from_first(bool(is_first and run and self._watch.resume(run, done)))
         if not is_resumed and done < self._stage.steps:
             with torch.random.fork_rng(devices=[]):
-                _, losses = self._measure_held_out()
+                found, losses = self._measure_held_out()
             run = run or self._stage.locate_resumed_run(self._task.output)
             source = self._world.on_first(
                 lambda: Source.of_training(run, [done]) if run else _find_start(self._task)
             )
-            if is_first:
+            if is_first and not self._has_overflowed(found["loss"], "held-out documents"):
                 self._watch.observe(done, source, losses)
         self.checkpoints.protected = self._watch.best_steps
 
@@ -374,17 +375,31 @@ class _Trainer:
         if is_checkpoint and self._held_out:
             # The watch names an earlier checkpoint, which every process must have finished writing.
             self.checkpoints.wait()
-            found, losses = self._measure_held_out()
-            if self._world.rank == 0:
-                self._record_held_out(step + 1, losses)
-            row["loss/held_out"] = found["loss"]
-            row |= {f"held_out/{kind}": loss for kind, loss in by_modality(found).items()}
-        if is_checkpoint and self._prose:
-            row[PROSE_METRIC] = self._prose.measure()
+            row |= self._judge_checkpoint(step + 1)
+        if is_checkpoint and self._prose and not self._has_overflowed(loss := self._prose.measure(), "prose"):
+            row[PROSE_METRIC] = loss
             warning = self._prose.find_warning(row[PROSE_METRIC], f"stages.{self._task.settings.stage_name}")
             if warning and self._world.rank == 0:
                 self._world.log(warning)
         return row
+
+    def _judge_checkpoint(self, step: int) -> Row:
+        """Measure and record the held-out losses after `step` steps, and return them as metrics."""
+        found, losses = self._measure_held_out()
+        if self._has_overflowed(found["loss"], "held-out documents"):
+            return {}
+        if self._world.rank == 0:
+            self._record_held_out(step, losses)
+        by_kind = {f"held_out/{kind}": loss for kind, loss in by_modality(found).items()}
+        return {"loss/held_out": found["loss"]} | by_kind
+
+    def _has_overflowed(self, loss: float, data: str) -> bool:
+        """Return whether a measured loss overflowed in fp16, and warn if so. NaN could rank as best."""
+        if math.isfinite(loss) or not self._engine.loss_scale:
+            return False
+        key = f"stages.{self._task.settings.stage_name}.gpu_precision"
+        self._world.log(f"warning: the loss on {data} overflows float16. To measure it: --set {key}=fp32")
+        return True
 
     def _measure_held_out(self) -> tuple[Row, list[tuple[str, DocumentLoss]]]:
         """Return the mean held-out losses, and each document's family and losses, over all processes."""

@@ -28,7 +28,7 @@ _SHORT = 128
 """The length up to which documents share one bucket, because launches cost more than their padding."""
 
 _ALIGNMENT = 8
-"""The number of which the kernel needs a head's width and a mask's row length to be multiples."""
+"""The kernel needs head widths and mask rows whose lengths are multiples of this number."""
 
 Span = tuple[int, int]
 

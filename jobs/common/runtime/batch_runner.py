@@ -132,17 +132,11 @@ class Runner:
         Args:
             allow_fp16: whether the network is safe in fp16, which `auto` then chooses on a GPU without bf16.
                 The caller must check that the network's output is finite.
-
-        Raises:
-            UserError: the recipe requires bfloat16, and the GPU does not support it.
         """
         precision = self.settings.precision
         if precision == "fp32" or not self.on_gpu:
             return torch.bfloat16 if precision == "bf16" else torch.float32
-        dtype = compute_dtype(torch.device(self.device), allow_fp16)
-        if precision == "bf16" and dtype != torch.bfloat16:
-            raise UserError("this GPU has no bf16", "inference.precision", "Set it to auto or fp32")
-        return dtype
+        return compute_dtype(torch.device(self.device), allow_fp16)
 
     @cached_property
     def in_bf16(self) -> bool:
@@ -151,7 +145,10 @@ class Runner:
         Raises:
             UserError: the recipe requires bfloat16, and the GPU does not support it.
         """
-        return self.choose_dtype() == torch.bfloat16
+        in_bf16 = self.choose_dtype() == torch.bfloat16
+        if self.settings.precision == "bf16" and not in_bf16:
+            raise UserError("this GPU has no bf16", "inference.precision", "Set it to auto or fp32")
+        return in_bf16
 
     @property
     def uses_fast_kernels(self) -> bool:
@@ -160,7 +157,7 @@ class Runner:
 
     @property
     def weight_dtype(self) -> torch.dtype:
-        """The dtype for a network that is safe in fp16 and runs without autocast to save memory."""
+        """The dtype for a network that is safe in fp16."""
         return self.choose_dtype(allow_fp16=True)
 
     def prepare_network(self, network: M) -> M:

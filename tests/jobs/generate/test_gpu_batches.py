@@ -18,6 +18,7 @@ from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.generate.batch_size import MAX_IMAGES, choose_gpu_batch, estimate_batch_bytes, merge_units
 from nextscale.jobs.generate.generator import Ask, Generator
 from nextscale.jobs.generate.output_files import images
+from nextscale.jobs.generate.overflow import convert_to_fp32
 from nextscale.model.scales import nearest, square, table14
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.generate import generate
@@ -159,6 +160,15 @@ def test_an_overflow_falls_back_to_fp32_unless_fp16_was_asked_for(models):
         default.transformer.model.norm.weight.data.fill_(torch.nan)
         with pytest.raises(UserError, match="has training diverged"):
             default.complete(requests, SAMPLING, "")
+
+
+def test_a_model_that_does_not_fit_in_fp32_stays_whole_in_fp16(models):
+    with pretend_gpu(**T4) as gpu:
+        model = load(models).transformer
+        gpu.memory = gpu.allocated + sum(weight.nbytes for weight in model.parameters()) * 9 // 10
+        with pytest.raises(UserError, match="not enough memory to use float32"):
+            convert_to_fp32(model)
+    assert {weight.dtype for weight in model.parameters()} == {torch.float16}
 
 
 def test_weights_beyond_the_range_of_fp16_are_loaded_in_fp32(models, tmp_path):

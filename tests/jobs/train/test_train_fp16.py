@@ -10,13 +10,13 @@ import torch
 import torch.distributed as dist
 from documents import CONFIG, make_model
 from tests.jobs.support import NARROW_MODEL
-from tests.jobs.train.conftest import run_two
+from tests.jobs.train.conftest import run_two, write_packs
 from tests.jobs.train.test_train_precision import DOCUMENTS, PHOTOS, attended, held_out_losses, step_once  # noqa: F401
 from tests.model.pretend_gpu import CUDA, pretend_gpu
 
 from nextscale.infra.outputs.manifest import read_table
 from nextscale.jobs.train import loss_scale, run
-from nextscale.jobs.train.checkpoints import read_checkpoint
+from nextscale.jobs.train.checkpoints import best_step, read_checkpoint
 from nextscale.jobs.train.deepspeed_setup import import_deepspeed
 from nextscale.jobs.train.engine import start_engine
 from nextscale.jobs.train.loop import task_of
@@ -84,7 +84,8 @@ class KilledError(Exception):
 class Training:
     """A stage on a pretend GPU, in which the gradient or the loss of chosen steps overflows in fp16."""
 
-    def __init__(self, spec, capability=T4, overflows=(), forward=False):
+    def __init__(self, spec, capability=T4, overflows=(), forward=False, held_out=False):
+        self.held_out = held_out
         self.spec, self.capability, self.overflows, self.forward = spec, capability, overflows, forward
         self.lines, self.dtypes, self.step = [], set(), 0
 
@@ -111,7 +112,7 @@ class Training:
         if not isinstance(module, torch.nn.RMSNorm):
             return None
         self.dtypes.add(result.dtype)
-        if self.step not in self.overflows or not result.requires_grad:
+        if self.step not in self.overflows or result.requires_grad == self.held_out:
             return None
         if self.forward:
             return result * 2**20 / 2**20
@@ -149,6 +150,25 @@ def test_overflows_skip_their_steps_and_halve_the_scale_and_are_no_divergence(st
     assert (
         NextScaleTransformer.from_pretrained(f"{training.spec.output}/model").lm_head.weight.isfinite().all()
     )
+
+
+def test_an_overflow_of_the_activations_keeps_the_scale_and_stops_the_run_if_it_recurs(stage):
+    rare = Training(stage("rare", steps=5), overflows=(2, 4), forward=True)
+    assert rare.run() is None
+    assert [(row["gradient_scale"], "overflow" in row) for row in rare.rows] == [
+        (INITIAL_SCALE, n in (2, 4)) for n in range(1, 6)
+    ]
+    error = Training(stage("often", steps=9), overflows=(1, 3, 5), forward=True).run()
+    assert error.what == "the model's activations overflow float16, at step 5"
+
+
+def test_a_held_out_loss_that_overflows_is_left_out_and_cannot_be_the_best(stage, tmp_path):
+    spec = stage("run", steps=4)
+    spec.inputs["packs/first"] = [write_packs(tmp_path / "packs", [2], held_out=1)]
+    training = Training(spec, overflows=(0, 2), forward=True, held_out=True)
+    assert training.run() is None
+    assert [row["step"] for row in training.rows if "loss/held_out" in row] == [best_step(spec.output)] == [4]
+    assert sum("held-out documents overflows float16" in line for line in training.lines) == 2
 
 
 def test_a_killed_training_keeps_its_scale_and_ends_with_the_same_weights(stage, monkeypatch):
@@ -260,6 +280,9 @@ for options in [(1, "sharded_muon", False), (2, "adamw", False), (2, "adamw", Tr
         resumed = start(torch.float16, *options)
         resumed.restore(steps[2][1], 2)
         found.append([expected, [one for one, _ in steps], [update(resumed)[0] for _ in range(2)]])
+batches[1].weights_T[0] = float("inf" if rank else batches[1].weights_T[0])
+assert (update(resumed)[0]["norm"], resumed.loss_scale.scale) == (float("inf"), steps[4][0]["scale"])
+batches[1].weights_T[0] = 1
 resumed.restore(steps[2][1] | {"loss_scale/state": torch.tensor([1.0, 0.0])}, 2)
 batches[0].weights_T.mul_(1e4)
 assert update(resumed, overflows=True)[0]["norm"] == float("inf")  # DeepSpeed does not raise its own error.

@@ -167,6 +167,7 @@ def test_precision_follows_the_recipe_and_the_card(monkeypatch):
         assert [gpu(precision=one).in_bf16 for one in ("auto", "bf16", "fp32")] == [True, True, False]
         patch.setattr(torch.cuda, "get_device_capability", lambda _device: (7, 5))
         assert not gpu().in_bf16
+        assert Runner("cuda", Inference(precision="bf16")).choose_dtype() == torch.float32
         with pytest.raises(UserError, match=r"inference\.precision: this GPU has no bf16"):
             _ = gpu(precision="bf16").in_bf16
 
