@@ -103,6 +103,11 @@ def transformer_step(
             module.register_forward_hook(lambda _module, _inputs, result: result.bfloat16())
     with count_memory(model, autocast=autocast, compiled=compiled) as memory:
         before: list[int] = []
+        if bucketed:  # The first call builds the masks, which must not count as memory of every layer.
+            attend(
+                0,
+                *torch.empty(3, positions, 1, 8, dtype=torch.bfloat16 if autocast else dtype, device="meta"),
+            )
         for layer in model.model.layers:
             layer.register_forward_pre_hook(lambda *_: before.append(memory.now))
         loss = model.hidden(batch).sum() if scored else model(batch).loss_sum

@@ -5,6 +5,7 @@ import os
 import pickle
 import signal
 import sys
+from pathlib import Path
 from contextlib import closing
 from functools import partial
 
@@ -23,7 +24,8 @@ def found(forked_python, tmp_path_factory):
     folder = tmp_path_factory.mktemp("gpus")
     environment = {key: one for key, one in os.environ.items() if key != "CUDA_VISIBLE_DEVICES"} | {
         "RAY_OVERRIDE_RESOURCES": json.dumps({"CPU": 2, "GPU": gpu_workers.GPUS}),
-        "PYTHONPATH": os.pathsep.join(filter(None, sys.path)),
+        # Some installed package also has a folder `tests`.
+        "PYTHONPATH": os.pathsep.join(filter(None, [str(Path(__file__).parents[4]), *sys.path])),
     }
     program = f"from {gpu_workers.__name__} import main; main({str(folder)!r})"
     with child_process([forked_python, "-c", program], stop_signal=signal.SIGTERM, env=environment) as child:

@@ -80,7 +80,9 @@ def told(project, key, **given):
     defaults = (
         {name: field.default_value for name, field in schema.config_type.fields.items()} if schema else {}
     )
-    spec = with_given(asset, spec_of(Place(asset, None, project.home, "f", {}), project), defaults | given)
+    spec = with_given(
+        asset, spec_of(Place(asset, None, f"{project.home}/stage/run", "f", {}), project), defaults | given
+    )
     return asset, fit_spec_to_gpus(project, asset, spec, SilentReporter()).settings
 
 
@@ -205,11 +207,9 @@ def test_a_card_without_bf16_is_checked_in_fp16_unless_the_stage_asks_for_fp32(p
 def test_a_training_that_may_resume_in_fp32_gets_settings_that_fit_fp32(project_of, machine):
     machine(24, capability=(7, 0))
     project, key = project_of("one-gpu"), "training/pretrain_256"
-    asset, settings = told(project, key)
-    output = spec_of(Place(asset, None, project.home, "f", {}), project).output
-    assert not settings.stage.gradient_checkpointing
+    assert not told(project, key)[1].stage.gradient_checkpointing
     for step, row in enumerate([{"gradient_scale": 4096.0}, {}], 1):
-        with Checkpoints(f"{output}-shorter", ALONE, str) as checkpoints:
+        with Checkpoints(f"{project.home}/stage/shorter", ALONE, str) as checkpoints:
             checkpoints.save(step, [("weight", torch.ones(1))], to_table([{"step": step} | row]))
         assert told(project, key)[1].stage.gradient_checkpointing == (not row)
 
