@@ -7,6 +7,8 @@ from importlib import import_module
 
 from pydantic import BaseModel
 
+from nextscale.assets.checks import DOCUMENTS
+from nextscale.assets.checks.texts import TEXTS
 from nextscale.assets.curate import (
     corrections,
     decontamination,
@@ -31,6 +33,7 @@ from nextscale.infra.outputs.document import Family
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.faces.settings import Blurring
 from nextscale.jobs.curate.redaction.settings import PHONE_CORRECTION, Redacting
+from nextscale.jobs.curate.texts.settings import CheckingTexts
 from nextscale.jobs.ingest.sources.discover import raw_asset
 
 _FACE_CORRECTION = "small faces are found in large images"
@@ -47,6 +50,8 @@ def job_assets(recipe: Recipe) -> list[JobAsset]:
     if not has_semantic and not any(_SEMANTIC in one.inputs for one in (*curated, *reinforced)):
         curated = [asset for asset in curated if asset.key != _SEMANTIC]
     curated = corrections.add_corrections(recipe, curated)
+    if recipe.curation.check_texts:
+        curated = [_add_text_checks(asset, recipe) for asset in curated]
     if redaction := recipe.curation.redact:
         curated = [_add_curation_settings(asset, Redacting, redact=redaction) for asset in curated]
     if blur := recipe.curation.blur_faces:
@@ -86,7 +91,7 @@ def job_assets(recipe: Recipe) -> list[JobAsset]:
     ]
 
 
-def _add_curation_settings(asset: JobAsset, kind: type[BaseModel], **sections: BaseModel) -> JobAsset:
+def _add_curation_settings(asset: JobAsset, kind: type[BaseModel], **sections: object) -> JobAsset:
     """Return a copy of an asset whose settings include `sections`, if the settings are of type `kind`.
 
     This passes project-wide curation settings, such as redaction, to the stages that apply them.
@@ -97,6 +102,14 @@ def _add_curation_settings(asset: JobAsset, kind: type[BaseModel], **sections: B
         return own.model_copy(update=sections) if isinstance(own, kind) else own
 
     return replace(asset, settings=settings)
+
+
+def _add_text_checks(asset: JobAsset, recipe: Recipe) -> JobAsset:
+    """Make an asset check the texts that it writes, and warn about its doubts if it writes documents."""
+    if not isinstance(asset.settings(recipe, None), CheckingTexts):
+        return asset
+    asset = _add_curation_settings(asset, CheckingTexts, check_texts=True)
+    return replace(asset, checks=(*asset.checks, TEXTS)) if DOCUMENTS in asset.checks else asset
 
 
 def _add_correction(asset: JobAsset, recipe: Recipe, kind: type[BaseModel], note: str) -> JobAsset:

@@ -22,12 +22,14 @@ from pydantic import BaseModel, ValidationError
 
 from nextscale.assets.checks import Published, ThresholdCheck
 from nextscale.infra.families import BASE_FAMILY, BUILT_FROM, FAMILIES, SOURCE_SPECS, import_family_module
+from nextscale.jobs.common.media.text_checks.results import REASONS
 from nextscale.jobs.common.media.words import letters
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.vlm.settings import SUGGESTED_MODEL, Asked
 from nextscale.jobs.curate.glossary import MODEL_HINT
 from nextscale.jobs.curate.pictures.thresholds import with_thresholds
 from nextscale.jobs.curate.rules import Rule
+from nextscale.jobs.curate.texts.findings import REJECTED
 from nextscale.jobs.curate.video.rules import SOURCE_RULES
 from nextscale.jobs.ingest.sources.settings import Listed, Mix
 
@@ -83,6 +85,10 @@ _HINTS = {
     "no_caption": "Add captions, or name their column or key in {source}: {inspect}",
     "no_answer": MODEL_HINT,
     "fails_condition": "Change the conditions in {source}.where",
+    **dict.fromkeys(
+        (REJECTED + reason for reason in REASONS),
+        "Correct the texts; if they are meant as they are, set {curation.check_texts=false}",
+    ),
     "plugin_failed": "Fix the plug-in",
     "source_changed": "Run again when the files are complete",
     "vlm_": "Check the model that the recipe's section vlm names, and its limit on tokens",

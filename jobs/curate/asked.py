@@ -27,6 +27,7 @@ from nextscale.jobs.curate.catalogue import CATALOGUE, unanswered
 from nextscale.jobs.curate.originals import tar_units
 from nextscale.jobs.curate.redaction.apply import redact_documents
 from nextscale.jobs.curate.redaction.settings import Redaction
+from nextscale.jobs.curate.texts.findings import Findings, extend_schema
 from nextscale.jobs.curate.vlm_runner import UnitResult, VlmWorker, run_vlm_units
 
 Row = dict[str, Any]
@@ -61,6 +62,7 @@ class Asker(VlmWorker[str]):
     If not, both get empty bytes for a shared image, which is read only if the VLM has no cached answer.
     """
     _redact: Redaction | None = None
+    _checks_texts = False
 
     def __init__(
         self,
@@ -87,6 +89,10 @@ class Asker(VlmWorker[str]):
         If the texts are unusable, the result also sets `status`, `reason` and `detail`.
         """
 
+    def check_texts(self, _row: Row, _findings: Findings, _by_model: bool, /) -> Row:
+        """Return the columns of a row's texts as the given `Findings` cleans them. By default, none."""
+        return {}
+
     @abstractmethod
     def document(self, parent: Document, media: Media, row: Row) -> tuple[Document, Media]:
         """Build the document and its image files from a kept catalogue row and the curated image."""
@@ -112,12 +118,16 @@ class Asker(VlmWorker[str]):
                     row["reason"] = "no_answer"
             else:
                 row |= plan.row | self.texts(parent, reply.answer if reply else None)
+                if row["status"] == "kept" and self._checks_texts:
+                    findings, by_model = Findings(True), bool(reply) and self._model.kind != "source"
+                    cleaned = self.check_texts(row, findings, by_model)
+                    row |= ({} if findings.reason else cleaned) | findings.as_row()
                 if row["status"] == "kept":
                     document, files = self.document(parent, media, row)
                     documents.append((document, known.find_media(document) or files))
                     row["sample_id"] = document.sample_id
             rows.append(row)
-        table = pa.Table.from_pylist(rows, schema=self.schema)
+        table = pa.Table.from_pylist(rows, schema=extend_schema(self.schema, self._checks_texts))
         entries = (
             publish_documents(
                 self._output, f"data/{unit.name}.tar", redact_documents(documents, self._redact)

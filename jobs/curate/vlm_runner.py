@@ -21,12 +21,14 @@ from nextscale.infra.outputs.manifest import FileEntry, Output, Receipt
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.runtime.units import Unit, run_units
 from nextscale.jobs.common.vlm.open import open_vlm
-from nextscale.jobs.common.vlm.settings import VlmSettings
+from nextscale.jobs.common.vlm.settings import Asked, VlmSettings
+from nextscale.jobs.common.vlm.sight_test import require_sight
 from nextscale.jobs.common.vlm.transcript import Transcript
 from nextscale.jobs.common.vlm.usage import Usage, merge_usage
 from nextscale.jobs.common.vlm.worker_count import count_worker_bytes, limit_workers_to_memory
 from nextscale.jobs.curate.catalogue import read_parts
 from nextscale.jobs.curate.sharing import open_output
+from nextscale.jobs.curate.texts.findings import extend_schema
 
 Payload = TypeVar("Payload")
 
@@ -64,6 +66,15 @@ class VlmWorker(ABC, Generic[Payload]):
     ) -> None:
         self._output, self._model = output, vlm
         self._vlm = open_vlm(vlm, cache, inference)
+        self._cache, self._is_tested = cache, False
+
+    def _test_sight(self, by_default: bool) -> None:
+        """Run `require_sight` once per worker, if `vlm.test_sight` or else `by_default` asks for it."""
+        model = self._model
+        if isinstance(model, Asked) and not self._is_tested:
+            if by_default if model.test_sight is None else model.test_sight:
+                require_sight(self._vlm, model, self._cache)
+            self._is_tested = True
 
     @abstractmethod
     def process_unit(self, unit: Unit[Payload], transcript: Transcript) -> UnitResult:
@@ -122,4 +133,5 @@ def run_vlm_units(
         values = receipt.metadata.get("vlm") or receipt.metadata.get("usage") or receipt.metadata
         usages.append({name: value for name, value in values.items() if name in Usage.model_fields})
         counters.update({name: value for name, value in values.items() if name not in Usage.model_fields})
-    return StageResult(read_parts(spec.output, files, worker.schema), files, counters, merge_usage(usages))
+    rows = read_parts(spec.output, files, extend_schema(worker.schema, bool(files)))
+    return StageResult(rows, files, counters, merge_usage(usages))

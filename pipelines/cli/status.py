@@ -7,7 +7,9 @@ import posixpath
 from collections import Counter
 from dataclasses import asdict, replace
 from datetime import timedelta
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Annotated, Any
+
+import typer
 
 from nextscale.pipelines.api.suggested_commands import command
 from nextscale.pipelines.cli.arguments.options import HomeOption, JsonOption
@@ -25,7 +27,16 @@ ROOM_FOR_REASONS = 150
 """The minimum terminal width, in columns, to also show why records were rejected."""
 
 
-def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
+def status(
+    home: HomeOption = None,
+    as_json: JsonOption = False,
+    texts: Annotated[
+        bool,
+        typer.Option(
+            "--texts", help="Only count the curated texts that `curation.check_texts` would clean or reject."
+        ),
+    ] = False,
+) -> None:
     """Show the state and record counts of every asset and partition in a home.
 
     The states are:
@@ -56,6 +67,9 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
     from nextscale.pipelines.workspace.source_changes import read_current_statuses
 
     workspace = resume(home)
+    if texts:
+        _print_text_counts(workspace, as_json)
+        return
     project = workspace.project()
     outputs, changes = read_current_statuses(workspace)
     jobs = find_running_jobs(workspace.home)
@@ -94,12 +108,30 @@ def status(home: HomeOption = None, as_json: JsonOption = False) -> None:
         print(line)
     for line in (*takedowns, *warnings):
         print(f"warning: {line}")
+    if sources and datasets and not workspace.recipe.curation.check_texts:
+        count = command(workspace.home, "status", "--texts")
+        print(f"texts are not checked for refusals and other faults; to count them and turn this on: {count}")
     print_metrics(metrics)
     _print_runs(runs, workspace.home)
     if pictures := [uri for _, published in rows for uri in published["pictures"]]:
         print(f"{len(pictures):,} images; to view them: {command(workspace.home, 'up')}")
         print(f"the latest: {posixpath.dirname(pictures[-1])}")
     _print_unfinished(rows, jobs)
+
+
+def _print_text_counts(workspace: Workspace, as_json: bool) -> None:
+    """Print what the text checks find in the home's documents, and how to turn the checks on."""
+    from nextscale.pipelines.workspace.data.unchecked_texts import count_faulty_texts
+
+    counts = count_faulty_texts(workspace)
+    if as_json:
+        print(json.dumps(counts.as_json()))
+        return
+    print(*counts.describe(), sep="\n")
+    if not workspace.recipe.curation.check_texts:
+        run = command(workspace.home, "run", "--set", "curation.check_texts=true")
+        print("A run judges the texts that its VLM wrote more strictly, and may find more.")
+        print(f"To turn the checks on, which writes the documents again and may train again: {run}")
 
 
 def _print_unfinished(rows: list[tuple[StageStatus, dict[str, Any]]], jobs: list[RunningJob]) -> None:

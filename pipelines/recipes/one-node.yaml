@@ -28,6 +28,7 @@ sources:
     uri: ./tars
 
 curation:
+  check_texts: true     # cleans texts, and rejects refusals and error messages; see docs/reference/texts.md
   t2i:
     filters: {min_side: 256}
     scores:             # safety filters; see docs/reference/safety.md

@@ -105,7 +105,7 @@ DEFAULTS_OF_FORMAT_3 = (
 STORED_SIZES = re.compile(r"tokens\.views\.count|\.packing\.(max_packs|compact)")
 FOLLOWS_READINGS = re.compile(rf"\.readings\.|{STORED_SIZES.pattern}")
 
-NEW_SINCE_0_6 = {"inference.reduced_decoding"}
+NEW_SINCE_0_6 = {"inference.reduced_decoding", "curation.check_texts"}
 
 BASE_ON_A_GPU = "curation evaluation levels model reinforcement stages tokenizer.pretrained"
 CHANGED_SINCE_0_6 = {

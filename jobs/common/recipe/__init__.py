@@ -15,6 +15,7 @@ from __future__ import annotations
 
 import os
 from itertools import pairwise
+from operator import not_
 from typing import Annotated, Any, Literal, Self, TypeVar
 
 from pydantic import Field, ModelWrapValidatorHandler, PrivateAttr, ValidationInfo, model_validator
@@ -105,6 +106,9 @@ class Curation(Section):
     thinking: ThinkingCuration | None = None
     """Chain-of-thought data, from curated images and `sources.thinking`; null: none. From format 3 on, the
     default is `{}` if that source is set."""
+    check_texts: bool = Field(default=False, exclude_if=not_)
+    """Whether to clean captions, instructions and answers, and to reject refusals, error messages and other
+    faults (docs/reference/texts.md). The shipped recipes for your own data turn it on."""
     redact: Redaction | None = Field(default=None, exclude_if=is_none)
     """Redacts e-mail addresses and phone numbers (PII) in all families' documents; null: no redaction."""
     blur_faces: FaceBlur | None = Field(default=None, exclude_if=is_none)

@@ -88,5 +88,11 @@ def store_answer(folder: str | None, name: str, reply: Reply[A]) -> None:
         storage.publish_bytes(_uri(folder, name), entry.model_dump_json().encode())
 
 
+def remove_answer(folder: str | None, name: str) -> None:
+    """Delete the cached answer with the key `name`, if there is one."""
+    if folder and storage.exists(uri := _uri(folder, name)):
+        storage.remove(uri)
+
+
 def _uri(folder: str, name: str) -> str:
     return storage.join(folder, "vlm", name[:2], f"{name}.json")

@@ -7,7 +7,7 @@ from typing import Annotated, Literal, Self
 
 from pydantic import AfterValidator, Field, JsonValue, field_validator, model_validator
 
-from nextscale.infra.config.section import Section, Weights
+from nextscale.infra.config.section import Section, Weights, is_none
 
 SUGGESTED_MODEL = "HuggingFaceTB/SmolVLM-256M-Instruct"
 """The model that error messages recommend, because it runs on any CPU."""
@@ -28,6 +28,7 @@ SPEED_ONLY = frozenset(
         "max_malformed",
         "max_identical",
         "fill_captions",
+        "test_sight",
         "command",
         "gpus",
         "start_timeout",
@@ -91,6 +92,10 @@ class Asked(Section):
     """
     fill_captions: bool = False
     """Whether the model captions the images that have no usable caption, even if `captions.by` is `source`.
+    """
+    test_sight: bool | None = Field(default=None, exclude_if=is_none)
+    """Whether to test with four plain images that the model sees images, before it writes captions. Null: as
+    `curation.check_texts`.
     """
 
 

@@ -20,6 +20,7 @@ from nextscale.jobs.curate.edit.settings import EditAuditSettings
 from nextscale.jobs.curate.edit.show import show_audited
 from nextscale.jobs.curate.edit.subsets import DROPPED, why_bad
 from nextscale.jobs.curate.sharing import commit_documents
+from nextscale.jobs.curate.texts.findings import check_columns
 from nextscale.jobs.curate.writing import write
 from nextscale.jobs.ingest.sources.settings import TableSource, part_of
 from nextscale.jobs.ingest.sources.shards import read_shards
@@ -42,6 +43,8 @@ def run(spec: JobSpec[EditAuditSettings], report: Reporter) -> Manifest:
         else:
             reasons.append(None)
     own = reject(judged, reasons, details)
+    if settings.check_texts:
+        own = check_columns(own, {"instruction": "instruction"})
     # A table can give an edit a group, which its catalogue row does not have.
     parts = (part_of(settings.source, shard.part) for shard in read_shards(folder))
     is_reusable = not any(isinstance(one, TableSource) for one in parts)

@@ -11,6 +11,7 @@ from nextscale.jobs.common.vlm.settings import VlmSettings
 from nextscale.jobs.curate.faces.settings import Blurring
 from nextscale.jobs.curate.redaction.settings import Redacting
 from nextscale.jobs.curate.scores.settings import Bounds, Scores, scores_of
+from nextscale.jobs.curate.texts.settings import CheckingTexts
 from nextscale.jobs.ingest.sources.settings import EditTask, Source
 
 
@@ -201,7 +202,7 @@ class EditSubsetSettings(Section):
     min_judged: int
 
 
-class EditAuditSettings(Blurring, Redacting):
+class EditAuditSettings(CheckingTexts, Blurring, Redacting):
     """The settings of the stage edit/audited, which rejects bad edits and writes the documents.
 
     The inputs are one drop of edit/judged and edit/scored, and edit/subsets.

@@ -54,6 +54,7 @@ from nextscale.jobs.curate.subject.own import Own, SubjectWords, Told, own_verdi
 from nextscale.jobs.curate.subject.rules import ADJUSTED
 from nextscale.jobs.curate.subject.settings import ConfirmSettings
 from nextscale.jobs.curate.subject.show import show_confirmed
+from nextscale.jobs.curate.texts.findings import Findings, extend_schema
 from nextscale.jobs.curate.vlm_runner import UnitResult, VlmWorker, run_vlm_units
 from nextscale.jobs.ingest.sources.shards import Shard, read_shards
 
@@ -194,7 +195,12 @@ class ConfirmWorker(VlmWorker[PairBatch]):
         asked = [self._ask(pair, part, images) for pair in pairs]
         replies = transcript.ask(self._vlm, vlm, (question for question, _ in asked))
         for pair, reply, (_, own) in zip(pairs, replies, asked, strict=True):
-            row = judge_pair(pair, part.pictures[pair["target"]], reply, own)
+            findings, target = Findings(self._settings.check_texts), part.pictures[pair["target"]]
+            caption = target["caption"] and findings.check_optional(target["caption"])
+            row = judge_pair(pair, target | {"caption": caption}, reply, own)
+            if row["status"] == "kept":
+                row["instruction"] = findings.check(row["instruction"], purpose="instruction")
+                row |= findings.as_row()
             if row["status"] == "kept":
                 row["unit"] = unit.name
                 own_images = {pair[side]: images[pair[side]] for side in SIDES}
@@ -202,7 +208,7 @@ class ConfirmWorker(VlmWorker[PairBatch]):
                 members = dict(zip(names, own_images.values(), strict=True))
                 documents.append((document, StoredMedia(members, read_stored)))
             verdicts.append(row)
-        table = pa.Table.from_pylist(verdicts, schema=VERDICTS)
+        table = pa.Table.from_pylist(verdicts, schema=extend_schema(VERDICTS, self._settings.check_texts))
         files = [self._output.publish_table(f"data/{unit.name}.verdicts.parquet", table)]
         if documents:
             final = blur_documents(

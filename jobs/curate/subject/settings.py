@@ -18,6 +18,7 @@ from nextscale.jobs.curate.pictures.settings import (
 )
 from nextscale.jobs.curate.redaction.settings import Redacting
 from nextscale.jobs.curate.scores.settings import Bounds, Scores, scores_of
+from nextscale.jobs.curate.texts.settings import CheckingTexts
 from nextscale.jobs.ingest.sources.settings import Source
 
 SubjectType = Literal["human", "animal", "object", "abstract", "style"]
@@ -118,7 +119,7 @@ class CandidateSettings(Section):
     pairs_per_picture: int
 
 
-class ConfirmSettings(Blurring, Redacting):
+class ConfirmSettings(CheckingTexts, Blurring, Redacting):
     """The settings of the stage subject/confirmed, which verifies the pairs and writes their documents.
 
     The inputs are subject/candidates, subject/grouped, and subject/scored for the thumbnails.

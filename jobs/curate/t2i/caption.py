@@ -69,6 +69,8 @@ from nextscale.jobs.curate.t2i.main_subject.crop import crop_original
 from nextscale.jobs.curate.t2i.settings import CaptionSettings
 from nextscale.jobs.curate.t2i.show import show_captioned
 from nextscale.jobs.curate.t2i.tar_offsets import document_of, with_offsets
+from nextscale.jobs.curate.texts.findings import Findings, add_findings
+from nextscale.jobs.curate.texts.shared_texts import ALIKE, SHARED, are_alike, find_shared
 from nextscale.jobs.curate.vlm_runner import StageResult, UnitResult, VlmWorker, run_vlm_units
 from nextscale.jobs.curate.writing import write
 from nextscale.jobs.ingest.sources.settings import Source
@@ -105,7 +107,11 @@ def run(spec: JobSpec[CaptionSettings], report: Reporter) -> Manifest:
     asked: list[FileEntry] = []
     figures: dict[str, Any] = {}
     verdicts = [judge_caption(row["caption"], row["caption_problem"], settings.captions) for row in rows]
+    findings = [Findings(settings.check_texts) for _ in rows]
+    by_model: list[int] = []
+    verdicts = [_check_caption(*pair, settings) for pair in zip(verdicts, findings, strict=True)]
     if CAPTIONER in spec.inputs:
+        by_model = list(range(len(rows)))
         verdicts = [
             (None, row["reason"], row["detail"])
             if row["reason"]
@@ -126,7 +132,17 @@ def run(spec: JobSpec[CaptionSettings], report: Reporter) -> Manifest:
         answers = {
             row["source"]: (row["text"], row["reason"], row["detail"]) for row in result.rows.to_pylist()
         }
-        verdicts = [answers.get(row["source"], own) for row, own in zip(rows, verdicts, strict=True)]
+        if settings.vlm.kind != "source" or not settings.check_texts:
+            verdicts = [answers.get(row["source"], own) for row, own in zip(rows, verdicts, strict=True)]
+            by_model = [number for number, row in enumerate(rows) if row["source"] in answers]
+    if settings.check_texts:
+        for number in by_model:
+            findings[number] = Findings(True)
+            # A plug-in may as well look up texts that people wrote.
+            is_model = CAPTIONER not in spec.inputs
+            verdicts[number] = _check_caption(verdicts[number], findings[number], settings, is_model)
+        _doubt_shared_captions(rows, verdicts, findings, by_model)
+        catalogue = add_findings(catalogue, findings)
     verdicts = _finish_captions(rows, verdicts, read_classes(folder), settings)
     texts, reasons, details = ([verdict[part] for verdict in verdicts] for part in range(3))
     own = reject(set_column(catalogue, "text", texts, pa.string()), reasons, details)
@@ -172,6 +188,28 @@ def _request_captions(
     unblurred = None if spec.settings.blur_faces else earlier
     arguments = (spec.settings, vlm, spec.cache, spec.inference, unblurred)
     return run_vlm_units(spec, report, units, Describer, arguments, [vlm], "captions")
+
+
+def _check_caption(
+    verdict: Verdict, findings: Findings, settings: CaptionSettings, by_model: bool = False
+) -> Verdict:
+    """Apply the text checks to a usable caption, and validate the caption again if they change it."""
+    if verdict[0] is None or (text := findings.check(verdict[0], by_model)) == verdict[0]:
+        return verdict
+    return judge_caption(text, None, settings.captions) if text else (None, findings.reason, findings.detail)
+
+
+def _doubt_shared_captions(
+    rows: list[Row], verdicts: list[Verdict], findings: list[Findings], by_model: list[int]
+) -> None:
+    """Add a doubt to each caption that many images share. Duplicate images have been rejected by now."""
+    texts = {n: text for n, (text, *_) in enumerate(verdicts) if text and not rows[n]["truth"]}
+    answered = [number for number in by_model if number in texts]
+    doubts = dict.fromkeys(find_shared(texts), SHARED)
+    if are_alike([texts[number] for number in answered]):
+        doubts |= dict.fromkeys(answered, ALIKE)
+    for number, doubt in doubts.items():
+        findings[number].note(texts[number], doubt=doubt)
 
 
 def _finish_captions(
@@ -255,6 +293,7 @@ class Describer(VlmWorker[ShardRows]):
 
     def process_unit(self, unit: Unit[ShardRows], transcript: Transcript) -> UnitResult:
         """Caption a unit's images, and publish the captions (`data/<unit>.parquet`) and the raw replies."""
+        self._test_sight(self._settings.check_texts)
         replies = transcript.ask(self._vlm, self._model, self._questions(unit.payload))
         by_id = {format_id(row["sample_id"]): row for row in unit.payload.rows}
         answers: list[Row] = []

@@ -13,6 +13,7 @@ from nextscale.jobs.curate.faces.settings import Blurring
 from nextscale.jobs.curate.pictures.settings import Captions, Duplicates, Embedding, Filters, Topics
 from nextscale.jobs.curate.redaction.settings import Redacting
 from nextscale.jobs.curate.scores.settings import Bounds, PerRecord, Scores, scores_of
+from nextscale.jobs.curate.texts.settings import CheckingTexts
 from nextscale.jobs.ingest.sources.settings import Source
 
 
@@ -245,7 +246,7 @@ class DeduplicateSettings(Section):
     """Whether to reject mirrored, cropped and framed copies too, and to store thumbnails for later drops."""
 
 
-class CaptionSettings(Blurring, Redacting):
+class CaptionSettings(CheckingTexts, Blurring, Redacting):
     """The settings of the stage t2i/captioned, which captions the images and writes the documents.
 
     The inputs are t2i/deduplicated and, if the recipe has a captioner, t2i/described.

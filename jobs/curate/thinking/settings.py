@@ -12,6 +12,7 @@ from nextscale.jobs.curate.faces.settings import Blurring
 from nextscale.jobs.curate.pictures.settings import Filters
 from nextscale.jobs.curate.redaction.settings import Redacting
 from nextscale.jobs.curate.scores.settings import Bounds, Scores, scores_of
+from nextscale.jobs.curate.texts.settings import CheckingTexts
 from nextscale.jobs.ingest.sources.settings import Source
 
 
@@ -43,7 +44,7 @@ class ThinkingCuration(Section):
     """Further named scores for the source's triplets, built in or plug-ins (docs/reference/extending.md)."""
 
 
-class WriteSettings(Redacting):
+class WriteSettings(CheckingTexts, Redacting):
     """The settings of thinking/written, in which a VLM writes reasoning for one drop of t2i/captioned."""
 
     share: float
@@ -51,7 +52,7 @@ class WriteSettings(Redacting):
     vlm: VlmSettings
 
 
-class TripletSettings(Blurring, Redacting):
+class TripletSettings(CheckingTexts, Blurring, Redacting):
     """The settings of thinking/triplets, which filters one drop of thinking/scored and writes documents."""
 
     source: Source

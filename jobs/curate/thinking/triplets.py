@@ -22,6 +22,7 @@ from nextscale.jobs.curate.originals import ShardRows, read_originals
 from nextscale.jobs.curate.rules import judge
 from nextscale.jobs.curate.scores.join import with_scores
 from nextscale.jobs.curate.sharing import commit_documents
+from nextscale.jobs.curate.texts.findings import check_columns
 from nextscale.jobs.curate.thinking.documents import triplet_document
 from nextscale.jobs.curate.thinking.rules import RULES
 from nextscale.jobs.curate.thinking.settings import TripletSettings
@@ -35,6 +36,8 @@ def run(spec: JobSpec[TripletSettings], report: Reporter) -> Manifest:
     folder = only_input(spec, "thinking/scored")
     scored = with_scores(kept_rows(read_catalogue(folder)), spec)
     own = reject_with_copies(scored, *judge(scored, RULES, spec.settings.filters, spec.settings.scores))
+    if spec.settings.check_texts:
+        own = check_columns(own, {"instruction": "instruction", "reasoning": "reply"})
     documents = partial(triplet_documents, source=spec.settings.source)
     catalogue, entry, tars = write(
         spec, report, own, folder, documents, "triplets", redact=spec.settings.redact

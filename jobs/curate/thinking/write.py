@@ -28,6 +28,7 @@ from nextscale.jobs.curate.oracle import oracle
 from nextscale.jobs.curate.quotas import fraction
 from nextscale.jobs.curate.rules import judge
 from nextscale.jobs.curate.sharing import commit_documents
+from nextscale.jobs.curate.texts.findings import Findings
 from nextscale.jobs.curate.thinking import FAMILY
 from nextscale.jobs.curate.thinking.documents import triplet_document
 from nextscale.jobs.curate.thinking.rules import TEXT_RULES
@@ -69,6 +70,7 @@ class Writer(Asker):
     ) -> None:
         super().__init__(output, captioned, vlm, cache, inference)
         self._settings, self._seed, self._redact = settings, seed, settings.redact
+        self._checks_texts = settings.check_texts
 
     def plan(self, parent: Document, image: bytes) -> Plan | None:
         """Plan the VLM request for an image's instruction and reasoning, or return None to skip the image.
@@ -90,6 +92,13 @@ class Writer(Asker):
         row: Row = answer.model_dump()
         (reason,), (detail,) = judge(pa.Table.from_pylist([row]), TEXT_RULES, self._settings.filters)
         return row | ({"status": "rejected", "reason": reason, "detail": detail} if reason else {})
+
+    def check_texts(self, row: Row, findings: Findings, by_model: bool) -> Row:
+        """Return the cleaned instruction and reasoning."""
+        return {
+            "instruction": findings.check(row["instruction"], by_model, "instruction"),
+            "reasoning": findings.check(row["reasoning"], by_model, "reply"),
+        }
 
     def document(self, parent: Document, media: Media, row: Row) -> tuple[Document, Media]:
         """Build the chain-of-thought document from the row's texts and the parent document's image."""

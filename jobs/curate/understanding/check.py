@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hashlib
+from dataclasses import replace
 from typing import Any
 
 import pyarrow as pa
@@ -18,6 +19,7 @@ from nextscale.jobs.curate.content_keys import PIXEL_HASH
 from nextscale.jobs.curate.forgotten import EMBEDDED_IMAGES, name_embedded
 from nextscale.jobs.curate.pictures.measures import compute_signature
 from nextscale.jobs.curate.stages import Measures, measure
+from nextscale.jobs.curate.texts.findings import FIELDS, Findings
 from nextscale.jobs.curate.understanding import FAMILY
 from nextscale.jobs.curate.understanding.settings import CheckDialoguesSettings
 from nextscale.jobs.ingest.sources import IMAGE_MARK, DialogueRecord
@@ -51,16 +53,16 @@ def run(spec: JobSpec[CheckDialoguesSettings], report: Reporter) -> Manifest:
     measures = Measures(
         DialogueRecord,
         lambda shard: read_dialogues(settings.source, shard, settings.max_bytes),
-        lambda record, shard: _row(record, shard, settings.max_pixels),
+        lambda record, shard: _row(record, shard, settings),
         SCHEMA,
         hidden=(PIXEL_HASH.name, EMBEDDED_IMAGES.name),
-        optional=(PIXEL_HASH, EMBEDDED_IMAGES),
+        optional=(PIXEL_HASH, EMBEDDED_IMAGES, *(FIELDS if settings.check_texts else ())),
     )
     catalogue, files = measure(spec, report, measures, "dialogues")
     return commit(spec, files, count_rows(catalogue), {})
 
 
-def _row(record: DialogueRecord, shard: Shard, max_pixels: int) -> dict[str, Any]:
+def _row(record: DialogueRecord, shard: Shard, settings: CheckDialoguesSettings) -> dict[str, Any]:
     subset = "/".join(filter(None, (shard.part, record.subset)))
     row: dict[str, Any] = {"source": record.source, "shard": shard.name, "subset": subset}
     row["sample_id"] = record_id(record)
@@ -69,11 +71,13 @@ def _row(record: DialogueRecord, shard: Shard, max_pixels: int) -> dict[str, Any
         reason, detail = validate_turns(record.turns, len(record.images))
     if reason is None:
         try:
-            row["pictures"] = [_picture(image, max_pixels) for image in record.images]
+            row["pictures"] = [_picture(image, settings.max_pixels) for image in record.images]
         except DecodeError as error:
             reason, detail = error.reason, error.detail
     if reason is not None:
         return row | {"reason": reason, "detail": detail}
+    check_turns(record, findings := Findings(settings.check_texts))
+    row |= {name: value for name, value in findings.as_row().items() if name != "status"}
     return row | {
         PIXEL_HASH.name: "".join(one.pop(PIXEL_HASH.name) for one in row["pictures"]) or None,
         EMBEDDED_IMAGES.name: name_embedded(record.source, row["pictures"]) or None,
@@ -82,6 +86,19 @@ def _row(record: DialogueRecord, shard: Shard, max_pixels: int) -> dict[str, Any
         "bytes": sum(map(len, record.images)),
         "opening": record.turns[0].text.replace(IMAGE_MARK, "").strip()[:_OPENING_CHARACTERS],
     }
+
+
+def check_turns(record: DialogueRecord, findings: Findings) -> DialogueRecord:
+    """Return a dialogue with its texts as `findings` cleans them. The places of its images stay."""
+
+    def clean(text: str, role: str) -> str:
+        if role == "assistant" and IMAGE_MARK not in text:
+            return findings.check(text, purpose="reply") or text
+        # A user's turn is not learnt, so a fault in it does not cost the dialogue.
+        pieces = text.split(IMAGE_MARK)
+        return IMAGE_MARK.join(findings.check_context(piece) for piece in pieces)
+
+    return replace(record, turns=tuple(replace(one, text=clean(one.text, one.role)) for one in record.turns))
 
 
 def record_id(record: DialogueRecord) -> int:

@@ -30,8 +30,9 @@ from nextscale.jobs.curate.rules import judge
 from nextscale.jobs.curate.scores.join import with_scores
 from nextscale.jobs.curate.scores.settings import Bounds
 from nextscale.jobs.curate.sharing import commit_documents
+from nextscale.jobs.curate.texts.findings import Findings
 from nextscale.jobs.curate.understanding import FAMILY
-from nextscale.jobs.curate.understanding.check import record_id
+from nextscale.jobs.curate.understanding.check import check_turns, record_id
 from nextscale.jobs.curate.understanding.rules import RULES
 from nextscale.jobs.curate.understanding.settings import Dialogues, DialoguesSettings
 from nextscale.jobs.curate.understanding.show import show_dialogues
@@ -47,7 +48,10 @@ def run(spec: JobSpec[DialoguesSettings], report: Reporter) -> Manifest:
     checked = with_scores(kept_rows(read_catalogue(folder)), spec)
     own = decide(checked, spec.settings.dialogues, spec.settings.scores)
     documents = partial(
-        dialogue_documents, source=spec.settings.source, max_bytes=spec.settings.dialogues.max_bytes
+        dialogue_documents,
+        source=spec.settings.source,
+        max_bytes=spec.settings.dialogues.max_bytes,
+        check_texts=spec.settings.check_texts,
     )
     catalogue, entry, tars = write(
         spec, report, own, folder, documents, "dialogues", redact=spec.settings.redact
@@ -65,7 +69,9 @@ def decide(rows: pa.Table, limits: Dialogues, bounds: Mapping[str, Bounds] = {})
     return reject_with_copies(rows, *judge(rows, RULES, limits, bounds))
 
 
-def dialogue_documents(part: ShardRows, source: Source, max_bytes: int) -> Iterator[tuple[Document, Media]]:
+def dialogue_documents(
+    part: ShardRows, source: Source, max_bytes: int, *, check_texts: bool = False
+) -> Iterator[tuple[Document, Media]]:
     """Re-read a unit's dialogues, and yield the document of each that has not changed."""
     records = read_dialogues(source, part.shard, max_bytes, part.sources)
     same = match(
@@ -81,7 +87,7 @@ def dialogue_documents(part: ShardRows, source: Source, max_bytes: int) -> Itera
         document = Document(
             sample_id=id_,
             family=FAMILY,
-            segments=tuple(_segments(record, pictures)),
+            segments=tuple(_segments(check_turns(record, Findings(check_texts)), pictures)),
             metadata={"source": record.source, "subset": row["subset"], "task": "dialogue"}
             | split_metadata(record.split),
         )

@@ -11,6 +11,7 @@ from nextscale.jobs.common.vlm.settings import VlmSettings
 from nextscale.jobs.curate.faces.settings import Blurring
 from nextscale.jobs.curate.redaction.settings import Redacting
 from nextscale.jobs.curate.scores.settings import Bounds, Scores, scores_of
+from nextscale.jobs.curate.texts.settings import CheckingTexts
 from nextscale.jobs.ingest.sources.settings import Source
 
 
@@ -71,7 +72,7 @@ class ReadTextSettings(Section):
     """The (empty) settings of the stage understanding/read, which runs OCR on one drop of t2i/captioned."""
 
 
-class WriteSettings(Redacting):
+class WriteSettings(CheckingTexts, Redacting):
     """The settings of the stage understanding/written, which writes questions and answers about images.
 
     The inputs are one drop of t2i/captioned and, if `text_rich` is set, of understanding/read.
@@ -84,7 +85,7 @@ class WriteSettings(Redacting):
     vlm: VlmSettings
 
 
-class CheckDialoguesSettings(Section):
+class CheckDialoguesSettings(CheckingTexts):
     """The settings of the stage understanding/checked, which measures one drop of raw/understanding."""
 
     source: Source
@@ -92,7 +93,7 @@ class CheckDialoguesSettings(Section):
     max_pixels: int
 
 
-class DialoguesSettings(Blurring, Redacting):
+class DialoguesSettings(CheckingTexts, Blurring, Redacting):
     """The settings of the stage understanding/dialogues, which filters dialogues and writes the documents.
 
     The input is one drop of understanding/checked.

@@ -30,6 +30,7 @@ from nextscale.jobs.common.vlm.settings import VlmSettings
 from nextscale.jobs.curate.asked import Asker, Plan, Row, ask_about_pictures
 from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue
 from nextscale.jobs.curate.sharing import commit_documents
+from nextscale.jobs.curate.texts.findings import Findings
 from nextscale.jobs.curate.understanding import FAMILY
 from nextscale.jobs.curate.understanding.read import FoundText
 from nextscale.jobs.curate.understanding.settings import WriteSettings
@@ -76,6 +77,7 @@ class Writer(Asker):
     ) -> None:
         super().__init__(output, captioned, vlm, cache, inference)
         self._settings, self._seed, self._redact = settings, seed, settings.redact
+        self._checks_texts = settings.check_texts
         columns = ["sample_id", "found_text", "characters", "confidence", "area"]
         rows = read_catalogue(read).select(columns).to_pylist() if read else []
         self._found = {
@@ -93,6 +95,17 @@ class Writer(Asker):
     def texts(self, parent: Document, answer: Any, /) -> Row:
         """Convert the VLM's answer to the catalogue columns `question` and `answer`."""
         question, answer = turns_of(parent, answer, self._seed)
+        return {"question": question, "answer": answer}
+
+    def check_texts(self, row: Row, findings: Findings, by_model: bool) -> Row:
+        """Return the cleaned question and answer. The caption of an `inverted` is checked already."""
+        if row["task"] == "inverted":
+            return {}
+        question = findings.check(row["question"], by_model, "instruction")
+        if row["task"] == "rewritten":
+            return {"question": question, "answer": findings.check(row["answer"], by_model)}
+        # The text that OCR has read in an image may be anything.
+        answer = findings.check(row["answer"], by_model and row["task"] != "text_rich", "reply")
         return {"question": question, "answer": answer}
 
     def document(self, parent: Document, media: Media, row: Row) -> tuple[Document, Media]:

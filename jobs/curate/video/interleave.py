@@ -46,6 +46,7 @@ from nextscale.jobs.curate.faces.blur import blur_documents
 from nextscale.jobs.curate.originals import Row, ShardRows, list_unread, plan_units
 from nextscale.jobs.curate.redaction.apply import redact_documents
 from nextscale.jobs.curate.sharing import commit_documents
+from nextscale.jobs.curate.texts.findings import Findings, extend_schema
 from nextscale.jobs.curate.video.clips import open_video
 from nextscale.jobs.curate.video.documents import Still, drop_useless_texts, interleave, questions
 from nextscale.jobs.curate.video.originals import CROP, FRAME_SIZE, UNAVAILABLE, read_again, rows_of
@@ -91,7 +92,7 @@ def run(spec: JobSpec[InterleaveSettings], report: Reporter) -> Manifest:
     )
     outcomes, files = result.rows, result.files
     assert outcomes["source"].equals(clips["source"]), "some clips have no outcome"
-    for field in OUTCOMES:
+    for field in extend_schema(OUTCOMES, spec.settings.check_texts and len(outcomes) > 0):
         clips = set_column(clips, field.name, outcomes[field.name].to_pylist(), field.type)
     own = in_order(clips)
     catalogue = merge([with_stage(own, spec.asset), rejected_before(folder)])
@@ -156,6 +157,8 @@ class Interleaver(VlmWorker[ShardRows]):
         shown = self._read_stills(unit.payload)
         asked = [questions(row, stills) if stills else [] for row, stills in shown]
         is_described = [self._described is None or row["sample_id"] in self._described for row, _ in shown]
+        if any(is_described):
+            self._test_sight(self._settings.check_texts)
         replies = transcript.ask(
             self._vlm, self._settings.vlm, chain.from_iterable(compress(asked, is_described))
         )
@@ -168,14 +171,17 @@ class Interleaver(VlmWorker[ShardRows]):
             outcome |= _find_failure(answers) if stills else {"status": "rejected", "reason": UNAVAILABLE}
             if outcome["status"] == "kept":
                 outcome["unit"] = unit.name
-                written = [_text(reply) for reply in answers]
+                findings = Findings(self._settings.check_texts and not row["truth"])
+                is_model = by_model and self._settings.vlm.kind != "source"
+                written = [text and findings.check_optional(text, is_model) for text in map(_text, answers)]
+                outcome |= findings.as_row()
                 texts = written if row["truth"] else drop_useless_texts(written)
                 useless += texts.count(None) - written.count(None)
                 documents.append(interleave(row, stills, texts, row["sha256"] if is_table else None))
             outcomes.append(outcome)
         changed = list_unread(unit.payload, (row["source"] for row, _ in shown))
         outcomes += [{"source": source} | CHANGED_OUTCOME for source in changed]
-        table = pa.Table.from_pylist(outcomes, schema=OUTCOMES)
+        table = pa.Table.from_pylist(outcomes, schema=extend_schema(OUTCOMES, self._settings.check_texts))
         files = [self._output.publish_table(f"data/{unit.name}.outcomes.parquet", table)]
         if documents:
             final = blur_documents(

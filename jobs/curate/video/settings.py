@@ -12,6 +12,7 @@ from nextscale.jobs.curate.faces.settings import Blurring
 from nextscale.jobs.curate.pictures.settings import Duplicates, Filters
 from nextscale.jobs.curate.redaction.settings import Redacting
 from nextscale.jobs.curate.scores.settings import Bounds, Scores, scores_of
+from nextscale.jobs.curate.texts.settings import CheckingTexts
 from nextscale.jobs.ingest.sources.settings import VideoSource
 
 _IMAGES = Filters()
@@ -210,7 +211,7 @@ class SelectSettings(Section):
     frame_filters: _FrameFilters = FrameFilters()
 
 
-class InterleaveSettings(Blurring, Redacting):
+class InterleaveSettings(CheckingTexts, Blurring, Redacting):
     """The settings of the stage video/interleaved, which turns the clips of video/selected into documents."""
 
     source: VideoSource

@@ -11,6 +11,7 @@ SHORT_PROMPTS = {
     "knowledge_question": "Ask one question about the main subject of this image, and answer it.",
     "ocr_question": "Ask one question about the text in this image, and answer it.",
     "picture_score": "How well does this image show: {prompt}\nGive a reason, then a score from 0 to 10.",
+    "sight_test": "Which colour fills this image? Answer in one short sentence.",
     "subject_match": "Do both images show the very same person, animal or object? If so, name it.",
     "thinking": "Write an instruction that asks for this image without naming its subject. "
     "Then explain what it means.",

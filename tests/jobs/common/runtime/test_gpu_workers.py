@@ -5,9 +5,9 @@ import os
 import pickle
 import signal
 import sys
-from pathlib import Path
 from contextlib import closing
 from functools import partial
+from pathlib import Path
 
 import pytest
 from tests.jobs.common.runtime import gpu_workers

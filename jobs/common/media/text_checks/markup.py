@@ -1,0 +1,78 @@
+"""Remove the special tokens, image placeholders and wrappers that tools leave in texts."""
+
+from __future__ import annotations
+
+import json
+import re
+
+from nextscale.jobs.common.media.text_checks.results import CheckedText, Purpose
+
+_MAY_HAVE_MARKERS = re.compile(r"[<\[{*`#:]")
+_IMAGE_PLACE = re.compile(r"<img>\s?<\|image_(\d+)\|>\s?</img>|<\|image_(\d+)\|>")
+_TOKEN = re.compile(
+    r"<[|\uff5c][^<>\s]{1,40}>|<__dj__\w{1,20}>|</?(?:img|s|bos|eos|pad|unk|caption|answer|output)>|\[/?INST\]"
+    r"|<(?:start|end)_of_\w{1,20}>|<fake_token_around_image>|<loc_?\d{1,4}>|<</?SYS>>|\[(?:CLS|SEP|PAD|UNK|IMG)\]"
+    r"|\b(?:USER|ASSISTANT):|^\s?<(?:image|video)(?:[ _]?\d)?>|<(?:image|video)(?:[ _]?\d)?>\s?$"
+)
+_THOUGHT_END = re.compile(r"</think(?:ing)?>")
+_LABEL = re.compile(
+    r"\s?(?:#{1,3} )?(?:\*\*)?(?:(?:image |detailed |short )?(?:caption|description)|assistant|answer|output"
+    r"|response|model)(?::(?:\*\*)?|\*\*:)\s",
+    re.IGNORECASE,
+)
+_FENCE = re.compile(r"```\w{0,10}")
+
+
+def remove_markers(text: str) -> str:
+    """Return a text without other tools' special tokens and placeholders for images."""
+    cleaned = _TOKEN.sub(" ", _name_images(text))
+    return text if cleaned == text else re.sub(r"(?<=\S) {2,}", " ", cleaned).strip()
+
+
+def remove_markup(text: str, by_model: bool, purpose: Purpose) -> CheckedText | None:
+    """Remove markers, a model's thoughts, and any label or JSON object around a text."""
+    if not _MAY_HAVE_MARKERS.search(text):
+        return None
+    cleaned = _THOUGHT_END.split(text)[-1]
+    if cleaned.lstrip().startswith("<think"):
+        return CheckedText(None, "markers")
+    cleaned = remove_markers(cleaned)
+    if purpose != "reply":
+        cleaned = _unwrap_json(_FENCE.sub(" ", cleaned).strip())
+        # A person may well start with "Model: " or "Answer: ".
+        if (label := _LABEL.match(cleaned)) and (by_model or not re.search("(?i)model|answer", label[0])):
+            cleaned = cleaned[label.end() :]
+        if by_model:
+            cleaned = cleaned.replace("**", "")
+    if cleaned.strip() == text.strip():
+        return None
+    return CheckedText(cleaned.strip(), "markers")
+
+
+def _name_images(text: str) -> str:
+    """Replace the placeholders of input images inside a sentence with words, and remove the others."""
+    places = list(_IMAGE_PLACE.finditer(text))
+    has_several = len({one[1] or one[2] for one in places}) > 1
+
+    def name(place: re.Match[str]) -> str:
+        before, after = text[max(0, place.start() - 12) : place.start()], text[place.end() :][:2]
+        before = before.rstrip().lower()
+        if not before or before[-1] in ".>" or (before[-1] == ":" and not after.strip()):
+            return " "
+        number = place[1] or place[2]
+        if before.endswith(("image", "photo", "picture")):
+            return number if has_several else ""
+        return f"image {number}" if has_several else "the image"
+
+    return _IMAGE_PLACE.sub(name, text) if places else text
+
+
+def _unwrap_json(text: str) -> str:
+    """Return the only string of a JSON object, such as `{"caption": "..."}`, or else the text itself."""
+    if not text.startswith('{"') and not text.startswith("{ "):
+        return text
+    try:
+        ((key, value),) = json.loads(text).items()
+    except (ValueError, RecursionError):
+        return text
+    return value if isinstance(value, str) and key not in ("error", "detail", "message") else text

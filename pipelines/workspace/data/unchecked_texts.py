@@ -1,0 +1,66 @@
+"""Count what `curation.check_texts` would do to the documents of a home that was curated without it."""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+
+from nextscale.assets.checks import DOCUMENTS, Published
+from nextscale.infra.system.terminal_text import printable
+from nextscale.jobs.common.media.text_checks import check_text
+from nextscale.jobs.common.media.text_checks.results import REASONS, Purpose
+from nextscale.jobs.common.vlm.answer_monitor import excerpt
+from nextscale.jobs.curate.texts.settings import CheckingTexts
+from nextscale.pipelines.workspace.home import Workspace
+
+_PURPOSES: dict[str, Purpose] = {"t2i": "description", "video": "description", "understanding": "reply"}
+"""The purpose of a family's texts, if they are not instructions."""
+
+
+@dataclass
+class TextCounts:
+    """The number of texts, and by outcome (`rejected`, `cleaned`, `doubted`) and reason, those with a fault."""
+
+    total: int = 0
+    faults: Counter[tuple[str, str]] = field(default_factory=Counter)
+    examples: dict[tuple[str, str], str] = field(default_factory=dict)
+
+    def describe(self) -> Iterator[str]:
+        """Yield a line with the totals, and a line with an example for each outcome and reason."""
+        yield f"the text checks find {self.faults.total():,} of {self.total:,} curated texts"
+        for (outcome, reason), number in self.faults.most_common():
+            example = self.examples[outcome, reason]
+            yield printable(f"  {number:,} {outcome} for {REASONS[reason]}, such as {example}")
+
+    def as_json(self) -> dict[str, object]:
+        """Return the counts and examples as plain data."""
+        faults = [
+            {"outcome": key[0], "reason": key[1], "texts": number, "example": self.examples[key]}
+            for key, number in self.faults.most_common()
+        ]
+        return {"total": self.total, "faults": faults}
+
+
+def count_faulty_texts(workspace: Workspace) -> TextCounts:
+    """Check the texts of a home's finished documents, without reading their images or changing anything.
+
+    A document does not say who wrote its texts, so all get the lenient rules for a user's texts.
+    """
+    counts = TextCounts()
+    for place in workspace.places():
+        settings = place.asset.settings(workspace.recipe, place.partition)
+        if not (place.manifest and DOCUMENTS in place.asset.checks and isinstance(settings, CheckingTexts)):
+            continue
+        for *_, document in Published(place.folder, place.manifest, {}, settings).documents():
+            for number, segment in enumerate(one for one in document["segments"] if one["kind"] == "text"):
+                is_reasoning = document["family"] == "thinking" and number > 0
+                purpose = "reply" if is_reasoning else _PURPOSES.get(document["family"], "instruction")
+                text, reason, doubt = check_text(segment["text"], purpose=purpose)
+                counts.total += 1
+                if found := reason or doubt:
+                    key = ("rejected" if text is None else "cleaned" if reason else "doubted", found)
+                    counts.faults[key] += 1
+                    source = document["metadata"].get("source")
+                    counts.examples.setdefault(key, f"{source}: {excerpt(segment['text'])}")
+    return counts
