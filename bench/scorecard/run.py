@@ -16,9 +16,9 @@ from pathlib import Path
 
 from bench.harness import RESULTS, describe_run, write_result
 from bench.scorecard.scoring import Setup
-from bench.scorecard.table import format_table
+from bench.scorecard.table import format_fractions, format_table
 
-PARTS = ("videos", "subjects", "edits", "real_edits", "copies", "pages")
+PARTS = ("videos", "subjects", "edits", "real_edits", "copies", "pages", "texts")
 
 
 def main() -> None:
@@ -45,8 +45,7 @@ def main() -> None:
     parts = json.loads(path.read_bytes())["figures"] if path.exists() else {}
     parts[arguments.part] = describe_run() | {"decisions": decisions}
     write_result("scorecard", parts, ["av", "opencv-python-headless", "torch", "transformers"])
-    if parts.keys() >= set(PARTS):
-        print(format_table(parts, with_goals=True))
+    print(*map(format_fractions, decisions), format_table(parts, with_goals=True), sep="\n")
 
 
 if __name__ == "__main__":

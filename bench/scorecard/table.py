@@ -55,6 +55,13 @@ LINES = (
     Line("a web page's icon is dropped", "an icon or logo is dropped"),
     Line("a logo that is planted in several pages is dropped", "a planted logo is dropped"),
     Line("a copy of a page is found", "a copy of a page is found"),
+    Line(
+        "a caption or instruction by a person is kept unchanged", "a person's text is kept unchanged", 0.998
+    ),
+    Line("such a text gets no warning", "a person's text gets no warning"),
+    Line("a bad answer of the VLM is cleaned or rejected", "a VLM's bad text is caught", 0.9),
+    Line("the same text in a user's file is cleaned or rejected", "a user's bad text is caught"),
+    Line("that text gets at least a warning", "a user's bad text is caught or gets a warning"),
 )
 
 
@@ -65,12 +72,22 @@ def format_table(parts: Mapping[str, Any], *, with_goals: bool = False) -> str:
     entries = [entry for part in parts.values() for entry in part["decisions"]]
     for line in LINES:
         methods = {entry["method"]: entry for entry in entries if entry["decision"] == line.decision}
+        if not methods:  # The row's part has not been run.
+            continue
         methods.pop("before", None)  # The manual does not show the earlier release.
         after = methods.pop("after")
         peers = "<br>".join(f"{name}: {_format_entry(entry)}" for name, entry in methods.items())
         cells = (line.label, _format_entry(after), peers, *[_format_goal(line, after)] * with_goals)
         rows.append(f"| {' | '.join(cells)} |")
     return "\n".join(rows)
+
+
+def format_fractions(entry: Entry) -> str:
+    """Format the fractions of an entry's positive cases that were found and missed, as a line of a log."""
+    found, missed = entry["true_positives"], entry["false_negatives"]
+    total = max(1, found + missed)
+    counts = f"yes {found} ({found / total:.2%}), no {missed} ({missed / total:.2%})"
+    return f"{entry['decision']} ({entry['method']}): {counts}"
 
 
 def _format_entry(entry: Entry) -> str:
@@ -87,7 +104,9 @@ def _format_goal(line: Line, entry: Entry) -> str:
     """Format a row's limits, and whether the entry reaches all of them."""
     if line.min_recall is None:
         return ""
-    goal, is_met = f"{line.min_recall:.0%}", entry["recall"] >= line.min_recall
+    # The stored recall is rounded, which could turn a near miss into a success.
+    recall = entry["true_positives"] / (entry["true_positives"] + entry["false_negatives"])
+    goal, is_met = f"{100 * line.min_recall:g}%", recall >= line.min_recall
     if line.min_precision is not None:
         goal, is_met = f"{goal}, P {line.min_precision}", is_met and entry["precision"] >= line.min_precision
     if line.max_false_rate is not None:
