@@ -13,14 +13,16 @@ from typing import Any
 
 import pyarrow as pa
 import pyarrow.compute as pc
+from PIL import Image
 
 from nextscale.infra.outputs.catalogue import count_rows
-from nextscale.infra.outputs.document import Document, TextSegment
+from nextscale.infra.outputs.document import Document, ImageSegment, TextSegment
 from nextscale.infra.outputs.manifest import Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.charts.bars import FunnelStage, funnel
+from nextscale.jobs.common.charts.previews import load_preview
 from nextscale.jobs.common.charts.sheets import contact_sheet
-from nextscale.jobs.common.formats.curated_tars import Media, first_picture
+from nextscale.jobs.common.formats.curated_tars import Media
 from nextscale.jobs.common.formats.tar_reader import CuratedTar
 from nextscale.jobs.curate.catalogue import kept_rows
 
@@ -99,12 +101,18 @@ def show_documents(
     documents = (pair for tar in tars for pair in CuratedTar(output.uri, tar))
     wanted = (pair for pair in documents if pair[1] and task in (None, pair[0].metadata.get("task")))
     if chosen := heapq.nsmallest(SHEET_DOCUMENTS, wanted, key=by_lot):
-        images = [first_picture(document, media) for document, media in chosen]
+        images = [load_first_image(document, media) for document, media in chosen]
         labels = [
             " → ".join(part.text for part in document.segments if isinstance(part, TextSegment))
             for document, _ in chosen
         ]
         show(output, report, name, contact_sheet(images, labels, columns, cell, label_lines=label_lines))
+
+
+def load_first_image(document: Document, media: Media) -> Image.Image:
+    """Return a document's first image for a sheet, or a grey tile if that image cannot be shown."""
+    image = next(segment for segment in document.segments if isinstance(segment, ImageSegment))
+    return load_preview(media[image.member])
 
 
 def reasons_of(catalogue: pa.Table) -> Counter[str]:

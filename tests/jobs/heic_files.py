@@ -26,13 +26,16 @@ def _hevc(tiles):
         return file.streams.video[0].codec_context.extradata, [bytes(one) for one in file.demux() if one.size]
 
 
-def heic(image, quarter_turns=0, primaries=1):
-    """The bytes of an image that viewers turn anticlockwise; the EXIF says the same, for other programs."""
+def heic(image, quarter_turns=0, primaries=1, is_burst=False, orientation=None):
+    """The bytes of an image that viewers turn anticlockwise; the EXIF says the same, for other programs.
+
+    In a burst, the tiles are not hidden, so each is a further image of the file.
+    """
     across, down = -(-image.width // TILE), -(-image.height // TILE)
     corners = [(x * TILE, y * TILE) for y in range(down) for x in range(across)]
     configuration, tiles = _hevc([image.crop((x, y, x + TILE, y + TILE)) for x, y in corners])
     exif = Image.Exif()
-    exif[0x0112] = (1, 8, 3, 6)[quarter_turns]
+    exif[0x0112] = orientation or (1, 8, 3, 6)[quarter_turns]
     items = [
         (b"grid", struct.pack(">BBBBHH", 0, 0, down - 1, across - 1, *image.size)),
         (b"Exif", struct.pack(">I", 6) + exif.tobytes()),
@@ -48,7 +51,7 @@ def heic(image, quarter_turns=0, primaries=1):
     ]
     uses = b"\0\1\3\x01\x02\x83" + b"".join(struct.pack(">H", n) + b"\3\x84\x05\x02" for n in tile_ids)
     infos = (
-        _box(b"infe", struct.pack(">IHH4sx", 2 << 24 | (n > 1), n, 0, kind))
+        _box(b"infe", struct.pack(">IHH4sx", 2 << 24 | (n == 2 if is_burst else n > 1), n, 0, kind))
         for n, (kind, _) in enumerate(items, 1)
     )
     references = _box(b"dimg", struct.pack(f">HH{len(tiles)}H", 1, len(tiles), *tile_ids))

@@ -67,7 +67,7 @@ def contact_sheet(
     """
     _check_equal("labels", len(labels), len(images))
     columns = max(1, min(columns, len(images)))
-    fitted = [image and ImageOps.contain(image, (cell, cell)) for image in images]
+    fitted = [image and _fit_in_cell(image, cell) for image in images]
     rows = [slice(first, first + columns) for first in range(0, len(images), columns)]
     # Rows are as high as their tallest image and longest label.
     heights = [max(image.height if image else 0 for image in fitted[row]) for row in rows]
@@ -178,6 +178,13 @@ def text_sheet(groups: Mapping[str, Sequence[tuple[str, str]]], title: str) -> b
             y += _TEXT_LINE
         y += _TEXT_LINE - 3
     return encode_picture(sheet)
+
+
+def _fit_in_cell(image: Image.Image, cell: int) -> Image.Image:
+    """Scale an image to fit a square cell. A thin strip keeps one pixel, where Pillow would round to none."""
+    if min(image.size) * cell < max(image.size):
+        return image.resize((cell, 1) if image.width > image.height else (1, cell))
+    return ImageOps.contain(image, (cell, cell))
 
 
 def _join_lines(text: str) -> str:

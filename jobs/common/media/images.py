@@ -5,7 +5,8 @@ variant (CMYK, 16 bits, palette, alpha, EXIF rotation, other colour spaces) beco
 is not read, so an image with damaged metadata still decodes.
 
 Animated images (GIF, WebP, APNG, AVIF) are rejected, because their first frame is often empty. Multi-page
-TIFFs, HEICs and phone JPEGs with extra images (MPO) give the image that viewers show.
+TIFFs, HEICs and phone JPEGs with extra images (MPO) give the image that viewers show. A decoded image
+holds only pixels, and no reference to its file.
 """
 
 from __future__ import annotations
@@ -19,10 +20,12 @@ from typing import Any
 import numpy as np
 import numpy.typing as npt
 import pi_heif
-from PIL import AvifImagePlugin, ExifTags, Image, ImageOps, UnidentifiedImageError
+from PIL import AvifImagePlugin, ExifTags, Image, ImageFile, ImageOps, UnidentifiedImageError
 
 from nextscale.infra.errors import one_line
+from nextscale.infra.files.full_disk import raise_if_disk_full
 from nextscale.infra.files.git_lfs import POINTER
+from nextscale.infra.hardware.out_of_memory import is_out_of_memory
 from nextscale.jobs.common.media.colours import ADOBE_RGB_CURVE, ADOBE_RGB_PRIMARIES, display_profile, to_srgb
 from nextscale.jobs.common.media.containers import _cicp_profile, take_apart
 from nextscale.model.scales import ScaleSchedule
@@ -102,7 +105,7 @@ def decode(data: bytes, max_pixels: int = MAX_PIXELS) -> Image.Image:
         DecodeError: with reason `empty_file`, `not_an_image`, `unsupported_format`, `too_many_pixels`,
             `animated`, `truncated`, `corrupt` or `unsupported_mode`.
     """
-    with _decoding(data):
+    with blame_image(data):
         return _to_rgb(_decode(data, max_pixels)[0])
 
 
@@ -116,7 +119,7 @@ def decode_reduced(data: bytes, side: int, max_pixels: int = MAX_PIXELS) -> tupl
     Returns:
         The decoded image, and the width and height of the image at full resolution.
     """
-    with _decoding(data):
+    with blame_image(data):
         picture, width, height = _decode(data, max_pixels, side)
         return _to_rgb(picture), width, height
 
@@ -126,7 +129,7 @@ def decode_covering(data: bytes, side: int | None, max_pixels: int = MAX_PIXELS)
 
     If `side` is None, nothing is reduced. `get_full_size` returns the size before the reduction.
     """
-    with _decoding(data):
+    with blame_image(data):
         opened, width, height = _decode(data, max_pixels, covered=side)
         image = _to_rgb(opened)
     image.info[_FULL_SIZE] = width, height
@@ -147,13 +150,13 @@ def choose_decoded_side(schedule: ScaleSchedule) -> int:
 
 def decode_rgba(data: bytes, max_pixels: int = MAX_PIXELS) -> Image.Image:
     """Decode image bytes to upright sRGB in mode RGBA, keeping transparency. Errors are as in `decode`."""
-    with _decoding(data):
+    with blame_image(data):
         return _to_srgb(_decode(data, max_pixels)[0]).convert("RGBA")
 
 
 def to_upright_rgba(image: Image.Image) -> Image.Image:
     """Return an upright sRGB copy of an open image in mode RGBA. An animation gives its current frame."""
-    with _decoding(b""):
+    with blame_image(b""):
         copy = image.copy()
         if (orientation := _orientation(copy)) in _EXIF_TRANSPOSITIONS:
             copy = copy.transpose(_EXIF_TRANSPOSITIONS[orientation])
@@ -162,14 +165,14 @@ def to_upright_rgba(image: Image.Image) -> Image.Image:
 
 def picture_format(data: bytes) -> str:
     """Return the file name extension for an image's bytes, such as `jpg`. Errors are as in `decode`."""
-    with _decoding(data):
+    with blame_image(data):
         name = (_read_header(data).format or "").lower()
     return {"jpeg": "jpg", "tiff": "tif", "heif": "heic"}.get(name, name)
 
 
 def shorter_side(data: bytes) -> int:
     """Return an image's shorter side in pixels, reading only its header. Errors are as in `decode`."""
-    with _decoding(data):
+    with blame_image(data):
         return min(_read_header(data).size)
 
 
@@ -216,15 +219,21 @@ def require_size(image: Image.Image, width: int, height: int) -> None:
 
 
 @contextmanager
-def _decoding(data: bytes) -> Iterator[None]:
-    """Convert any error that Pillow raises on untrusted bytes into a `DecodeError`."""
+def blame_image(data: bytes) -> Iterator[None]:
+    """Convert any error from decoding, resizing or encoding the untrusted image `data` into a `DecodeError`.
+
+    Running out of memory or disk space says nothing about the image, so those errors are passed on.
+    """
     try:
         yield
-    except (DecodeError, MemoryError):  # Running out of memory says nothing about the file.
+    except DecodeError:
         raise
     except UnidentifiedImageError as error:
         raise _explain_unidentified(data) from error
     except Exception as error:
+        if is_out_of_memory(error):
+            raise
+        raise_if_disk_full(error)
         raise _explain_damage(data, error) from error
 
 
@@ -383,7 +392,7 @@ def _composite_over(layer: Image.Image, colour: str) -> Image.Image:
 
 
 def _to_srgb(picture: Image.Image) -> Image.Image:
-    """Convert an image to sRGB in mode L, LA, RGB or RGBA, and remove its metadata."""
+    """Convert an image to sRGB in mode L, LA, RGB or RGBA, and detach it from its file and metadata."""
     profile = _profile(picture)
     try:
         if picture.mode == "F":
@@ -400,6 +409,9 @@ def _to_srgb(picture: Image.Image) -> Image.Image:
             picture = picture.convert("RGB")
     except ValueError as error:
         raise DecodeError("unsupported_mode", f"{picture.mode}: {one_line(error)}") from error
+    # An image that is still tied to its file may load a frame again, even after it was resized in place.
+    if isinstance(picture, ImageFile.ImageFile):
+        picture = picture.copy()
     picture.info = {}  # Without the old profile, a saved copy is not converted a second time.
     return picture
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
+from dataclasses import replace
 from functools import cached_property
 from itertools import islice
 from typing import Any
@@ -16,6 +17,7 @@ from typing import Any
 from PIL import Image
 
 from nextscale.infra.config.inference import Inference
+from nextscale.infra.files.full_disk import raise_if_disk_full
 from nextscale.jobs.common.media.images import DecodeError
 from nextscale.jobs.common.runtime.loaded_models import keep_loaded
 from nextscale.jobs.common.vlm.answer_monitor import AnswerMonitor
@@ -38,6 +40,9 @@ The model continues with `a red car.`, where it would otherwise write `In this i
 
 _SMALL_MODEL_PARAMETERS = 2_000_000_000
 """The parameter count below which a model gets the short prompts by default."""
+
+_ORDINARY_SIZE = (224, 224)
+"""The size of an image that every model accepts."""
 
 
 class LocalVlm:
@@ -94,10 +99,35 @@ class LocalVlm:
                 rows = [number for number in pending if len(images[number]) == count]
                 asked = [requests[number] for number in rows]
                 styles = [self._style(request, attempt) for request in asked]
-                written = self._model.answer(asked, [images[number] for number in rows], styles)
-                for number, (writer, prompt_tokens) in zip(rows, written, strict=True):
-                    replies[number] = _add_attempt(replies[number], requests[number], writer, prompt_tokens)
+                written = self._answer_batch(asked, [images[number] for number in rows], styles)
+                for number, result in zip(rows, written, strict=True):
+                    if result is None:
+                        replies[number] = replace(
+                            replies[number], detail="the model does not accept an image"
+                        )
+                        del images[number]
+                    else:
+                        replies[number] = _add_attempt(replies[number], requests[number], *result)
         return replies
+
+    def _answer_batch(
+        self, requests: Sequence[Request[A]], images: Sequence[list[Image.Image]], styles: Sequence[Style]
+    ) -> Sequence[tuple[Writer, int] | None]:
+        """Return the results of `Model.answer`, with None for a request whose images the model refuses.
+
+        Some processors raise a `ValueError` for a whole batch if one image is very narrow, for example.
+        """
+        model = self._model
+        try:
+            return model.answer(requests, images, styles)
+        except ValueError as error:
+            raise_if_disk_full(error)
+        if len(requests) > 1:
+            rows = zip(requests, images, styles, strict=True)
+            return [self._answer_batch([request], [own], [style])[0] for request, own, style in rows]
+        # If the request fails with ordinary images too, its images are not the cause, and the run stops.
+        model.answer(requests, [[Image.new("RGB", _ORDINARY_SIZE) for _ in images[0]]], styles)
+        return [None]
 
     def _style(self, request: Request[Any], attempt: int) -> Style:
         settings, question = self._settings, request.question

@@ -12,7 +12,7 @@ from PIL import Image
 from nextscale.infra.outputs.manifest import digest
 from nextscale.jobs.common.fingerprints.places import as_compared
 from nextscale.jobs.common.media.encoding import message_part
-from nextscale.jobs.common.media.images import decode, picture_format
+from nextscale.jobs.common.media.images import blame_image, decode, picture_format
 from nextscale.jobs.common.vlm.answer_format import find_answer, instruction, is_free, without_thoughts
 from nextscale.jobs.common.vlm.invalid_answers import EMPTY, MISFIT, find_fault, is_refusal
 from nextscale.jobs.common.vlm.prompts import fill_prompt, template
@@ -64,12 +64,13 @@ class Request(Generic[A]):
         """Decode the question's images as RGB, and downscale them to at most `max_side` pixels per side.
 
         Raises:
-            DecodeError: an image cannot be decoded.
+            DecodeError: an image cannot be decoded or resized.
         """
         found = []
         for data in self.question.images:
             found.append(decode(data, self.question.max_pixels))
-            found[-1].thumbnail((max_side, max_side), Image.Resampling.LANCZOS)
+            with blame_image(data):
+                found[-1].thumbnail((max_side, max_side), Image.Resampling.LANCZOS)
         return found
 
     def messages(self, max_side: int) -> list[Message]:
@@ -82,7 +83,7 @@ class Request(Generic[A]):
             max_side: the maximum length of an image's longer side, in pixels. Larger images are downscaled.
 
         Raises:
-            DecodeError: an image cannot be decoded.
+            DecodeError: an image cannot be decoded, resized or encoded.
         """
         parts: list[Message] = []
         pictures = zip(self.question.images, self.images(max_side), strict=True)
@@ -90,7 +91,8 @@ class Request(Generic[A]):
             if len(self.question.images) > 1:
                 parts.append({"type": "text", "text": f"Picture {number}:"})
             kind = "png" if picture_format(data) in _LOSSLESS else "jpeg"
-            parts.append(message_part(picture, kind, quality=_QUALITY))
+            with blame_image(data):
+                parts.append(message_part(picture, kind, quality=_QUALITY))
         content: Any = [*parts, {"type": "text", "text": self.text}] if parts else self.text
         return [{"role": "user", "content": content}]
 

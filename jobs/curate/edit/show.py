@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import io
 from collections.abc import Callable, Mapping
 
 import pyarrow as pa
@@ -14,9 +13,9 @@ from nextscale.infra.outputs.document import Document, ImageSegment, TextSegment
 from nextscale.infra.outputs.manifest import Output, read_manifest, read_table
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.charts.bars import bar_chart
+from nextscale.jobs.common.charts.previews import load_preview
 from nextscale.jobs.common.formats.curated_tars import Media
 from nextscale.jobs.common.formats.tar_reader import CuratedTar
-from nextscale.jobs.common.media.images import decode
 from nextscale.jobs.curate.edit.quotas import Quota
 from nextscale.jobs.curate.edit.score import THUMBNAILS
 from nextscale.jobs.curate.edit.strips import EditStrip, edit_strips, task_bars
@@ -68,7 +67,7 @@ def _show_rows(
     for path in read_manifest(scored).paths(SUFFIX):
         table = read_table(storage.join(scored, path), ["source", *THUMBNAILS])
         for row in table.filter(pc.is_in(table["source"], wanted)).to_pylist():
-            found[row["source"]] = [Image.open(io.BytesIO(row[name])) for name in THUMBNAILS]
+            found[row["source"]] = [load_preview(row[name]) for name in THUMBNAILS]
     for name, rows in sheets.items():
         strips = []
         for row in rows:
@@ -104,7 +103,6 @@ def _strips_by_task(folder: str, tars: list[str], tasks: set[str]) -> dict[str, 
 
 def _document_strip(document: Document, media: Media) -> EditStrip:
     images = [segment for segment in document.segments if isinstance(segment, ImageSegment)]
-    # The images were decoded before, so their sizes are within the limits of scoring.
-    pictures = [decode(media[one.member], one.width * one.height) for one in images]
+    pictures = [load_preview(media[one.member]) for one in images]
     text = next(s.text for s in document.segments if isinstance(s, TextSegment))
     return EditStrip(pictures[0], text, pictures[-1], str(document.metadata.get("subset") or ""))

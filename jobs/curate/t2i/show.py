@@ -16,7 +16,7 @@ from nextscale.infra.outputs.manifest import Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.charts.bars import bar_chart, funnel, histogram
 from nextscale.jobs.common.charts.sheets import contact_sheet
-from nextscale.jobs.common.formats.curated_tars import first_picture, iter_unit
+from nextscale.jobs.common.formats.curated_tars import iter_unit
 from nextscale.jobs.curate.catalogue import kept_rows
 from nextscale.jobs.curate.pictures.rules import REASONS
 from nextscale.jobs.curate.pictures.thumbnails import thumbnails_of
@@ -24,6 +24,7 @@ from nextscale.jobs.curate.show import (
     Row,
     by_reason,
     count_funnel,
+    load_first_image,
     ranked,
     reasons_of,
     sample,
@@ -80,7 +81,7 @@ def show_captioned(output: Output, report: Reporter, catalogue: pa.Table, tars: 
     documents = (pair for tar in tars for pair in iter_unit(output.uri, tar))
     images, captions = [], []
     for document, media in islice(documents, SHEET_PICTURES):
-        images.append(first_picture(document, media))
+        images.append(load_first_image(document, media))
         captions.append(next(part.text for part in document.segments if isinstance(part, TextSegment)))
     show(output, report, "captioned", contact_sheet(images, captions))
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import io
 from collections import Counter
 from itertools import islice
 from typing import Any
@@ -18,6 +17,7 @@ from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import Document, TextSegment
 from nextscale.infra.outputs.manifest import Output, read_table
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.common.charts.previews import load_preview
 from nextscale.jobs.common.charts.sheets import SampleRow, contact_sheet, sample_grid
 from nextscale.jobs.common.charts.style import (
     GREEN,
@@ -76,7 +76,7 @@ def show_flows(output: Output, report: Reporter, clips: pa.Table) -> None:
     moving = [any(interval["magnitude"] for interval in track) for track in clips["intervals"].to_pylist()]
     if rows := sample(clips.filter(pa.array(moving, pa.bool_())), FLOWS):
         flows = (_read_tracked(row, output.uri, "flow") for row in rows)
-        images = [_wheel(), *(Image.open(io.BytesIO(flow)) for flow in flows)]
+        images = [_wheel(), *map(load_preview, flows)]
         labels = ["colour: direction; paler: slower", *map(_motion, rows)]
         sheet = contact_sheet(images, labels, columns=3, cell=200, title="Frames and their optical flow")
         show(output, report, "flow", sheet)
@@ -219,7 +219,7 @@ def _frames(document: Document, media: Media) -> list[tuple[Image.Image, str]]:
 
 def _open(data: bytes, side: int) -> Image.Image:
     """Decode an image and downscale it to at most `side` pixels a side."""
-    picture = Image.open(io.BytesIO(data))
+    picture = load_preview(data)
     picture.thumbnail((side, side))
     return picture
 

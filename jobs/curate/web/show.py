@@ -14,10 +14,11 @@ from nextscale.infra.outputs.document import Document, TextSegment
 from nextscale.infra.outputs.manifest import Output, read_table
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.charts.bars import bar_chart
+from nextscale.jobs.common.charts.previews import load_preview
 from nextscale.jobs.common.charts.sheets import contact_sheet
 from nextscale.jobs.common.formats.curated_tars import Media
 from nextscale.jobs.common.formats.tar_reader import CuratedTar
-from nextscale.jobs.common.media.images import decode, decode_reduced
+from nextscale.jobs.common.media.images import decode_reduced
 from nextscale.jobs.curate.show import by_reason, ranked, reasons_of, sample, show, title_of
 from nextscale.jobs.curate.stages import SUFFIX
 
@@ -39,7 +40,7 @@ def show_images(output: Output, report: Reporter, outcomes: pa.Table, scored: st
     named = [row | {"page": row["source"], "source": row["sha256"]} for row in distinct.values()]
     table = pa.Table.from_pylist(named, outcomes.schema.append(pa.field("page", pa.string())))
     for name, rows in by_reason(table, _IMAGES).items():
-        images = [decode(read_thumbnails(row["shard"])[row["page"]][row["slot"]]) for row in rows]
+        images = [load_preview(read_thumbnails(row["shard"])[row["page"]][row["slot"]]) for row in rows]
         labels = [f"{row['name'].rpartition('/')[2]} {row['detail'] or ''}" for row in rows]
         show(output, report, f"images-{name}", contact_sheet(images, labels, title=title_of(name)))
 
@@ -64,7 +65,11 @@ def _iter_cells(document: Document, media: Media) -> Iterator[tuple[Image.Image,
         if isinstance(segment, TextSegment):
             text = " ".join(segment.text.split())[-_LABEL:]
         else:
-            image = decode_reduced(media[segment.member], _CELL, sys.maxsize)[0]
-            image.thumbnail((_CELL, _CELL))
-            yield image, text
+            yield load_preview(media[segment.member], _decode_thumbnail), text
             text = ""
+
+
+def _decode_thumbnail(data: bytes) -> Image.Image:
+    image = decode_reduced(data, _CELL, sys.maxsize)[0]
+    image.thumbnail((_CELL, _CELL))
+    return image

@@ -27,6 +27,12 @@ def test_a_grid_is_assembled_and_turned_once(turns):
     assert distance(image, upright) < 4 < distance(image.rotate(180), upright)
 
 
+@pytest.mark.parametrize(("turns", "orientation"), [(0, 6), (1, 1), (1, 3)])
+def test_only_the_box_turns_the_image_whatever_exif_says(turns, orientation):
+    image = decode(heic(IMAGE, turns, orientation=orientation))
+    assert distance(image, IMAGE.rotate(90 * turns, expand=True)) < 4
+
+
 def test_display_p3_becomes_srgb():
     orange = Image.new("RGB", (64, 64), (200, 100, 50))
     plain, wide = (decode(heic(orange, primaries=code)).getpixel((9, 9)) for code in (1, 12))

@@ -219,3 +219,19 @@ def test_one_batch_of_records_loads_one_copy_of_the_model(tiny):
     assert count_workers(tiny.batch_size) == 1
     assert count_workers(tiny.batch_size + 1) == min(2, count_workers(None))
     assert count_workers(1, workers=3) == 3
+
+
+@pytest.mark.parametrize("max_aspect", [200, 0])
+def test_an_image_that_the_processor_refuses_costs_only_its_question(tiny, monkeypatch, max_aspect):
+    call = transformers.Idefics3Processor.__call__
+
+    def refuse_strips(self, images, **more):
+        if any(one.width > max_aspect * one.height for row in images for one in row):
+            raise ValueError("the aspect ratio is too large")
+        return call(self, images=images, **more)
+
+    monkeypatch.setattr(transformers.Idefics3Processor, "__call__", refuse_strips)
+    asked = [score(0), replace(score(1), images=(picture(width=300, height=1),)), score(2)]
+    # A processor that refuses every image is broken, which no record is blamed for.
+    with nullcontext() if max_aspect else pytest.raises(ValueError, match="aspect ratio"):
+        assert [reply.problem for reply in open_vlm(tiny, None).ask(asked)] == [None, "no_answer", None]
