@@ -37,7 +37,8 @@ PIECE = pa.struct(
 
 def plan_pieces(text: bytes, images: Sequence[Row], limits: PageLimits) -> Iterator[Row]:
     """Cut a page with its kept images, and yield each piece's values for `PIECE`."""
-    for piece in cut_page(text, [image["offset"] for image in images], limits):
+    figures = [image.get("figure") for image in images]
+    for piece in cut_page(text, [image["offset"] for image in images], limits, figures):
         own = text[piece.start : piece.end]
         pictures = [images[n] | {"offset": images[n]["offset"] - piece.start} for n in piece.images]
         yield {

@@ -21,7 +21,7 @@ from nextscale.jobs.curate.stages import SUFFIX, publish_decided, read_scores
 from nextscale.jobs.curate.web.decisions import decide, describe_dropped
 from nextscale.jobs.curate.web.documents import PIECE, plan_pieces
 from nextscale.jobs.curate.web.images import list_kept
-from nextscale.jobs.curate.web.score import DROPPED_MARKUP, HIDDEN, PICTURE, SCHEMA, Row
+from nextscale.jobs.curate.web.score import DROPPED_MARKUP, FIGURES, HIDDEN, PICTURE, SCHEMA, Row
 from nextscale.jobs.curate.web.settings import PageFilterSettings, PageLimits
 from nextscale.jobs.curate.web.show import show_images
 
@@ -36,7 +36,7 @@ def run(spec: JobSpec[PageFilterSettings], report: Reporter) -> Manifest:
     measures = read_scores(
         folder,
         SCHEMA,
-        without=("thumbnail", "image_thumbnails", "embedded_images", "page_text", DROPPED_MARKUP),
+        without=("thumbnail", "image_thumbnails", "embedded_images", "page_text", DROPPED_MARKUP, FIGURES),
     )
     pages, images = decide(with_scores(measures, spec), spec.settings)
     dropped = [[one["reason"] for one in own if one["reason"]] for own in images]
@@ -63,12 +63,12 @@ def _plan_all_pieces(
 ) -> Iterator[tuple[str, list[Row]]]:
     """Yield each page's name and pieces, with the texts of only one shard in memory."""
     for path in read_manifest(folder).paths(SUFFIX):
-        for row in read_table(storage.join(folder, path), ["source", "page_text"]).to_pylist():
+        for row in read_table(storage.join(folder, path), ["source", "page_text", FIGURES]).to_pylist():
             if row["source"] in images:
-                yield (
-                    row["source"],
-                    list(plan_pieces(row["page_text"], list_kept(images[row["source"]]), limits)),
-                )
+                own = images[row["source"]]
+                figures = row.get(FIGURES) or [None] * len(own)  # Older measures lack this column.
+                own = [image | {"figure": figure} for image, figure in zip(own, figures, strict=True)]
+                yield row["source"], list(plan_pieces(row["page_text"], list_kept(own), limits))
 
 
 def _list_outcomes(pages: pa.Table, images: Sequence[Sequence[Row]]) -> Iterator[Row]:

@@ -7,6 +7,7 @@ import re
 from collections import Counter
 from collections.abc import Iterator
 from functools import lru_cache
+from itertools import pairwise
 from typing import Any, Final
 
 import pyarrow as pa
@@ -31,6 +32,7 @@ Row = dict[str, Any]
 
 FAMILY: Final = "web"
 DROPPED_MARKUP = "dropped_markup"
+FIGURES = "image_figures"
 
 PICTURE = pa.struct(
     [
@@ -60,13 +62,22 @@ SCHEMA = pa.schema(
         ("thumbnail", pa.binary()),  # of the largest image
         ("image_thumbnails", pa.list_(pa.binary())),
         ("image_measures", pa.list_(IMAGE)),
+        (FIGURES, pa.list_(pa.list_(pa.int64()))),  # each slot's `figure`, in bytes
         EMBEDDED_IMAGES,
         ("page_text", pa.large_binary()),
     ]
 )
 """The schema of the measures, one row per page. The lists `image_...` have an item for each slot."""
 
-HIDDEN = ("signature", "thumbnail", "image_thumbnails", "image_measures", EMBEDDED_IMAGES.name, "page_text")
+HIDDEN = (
+    "signature",
+    "thumbnail",
+    "image_thumbnails",
+    "image_measures",
+    FIGURES,
+    EMBEDDED_IMAGES.name,
+    "page_text",
+)
 
 _MARKS = re.compile(r"^(#+|-|\d+\.) |(^| )\|(?= )", re.MULTILINE)
 """The pattern of the marks that the reader adds to headings, lists and tables. They are not measured."""
@@ -121,6 +132,7 @@ def measure_page(page: PageRecord, max_pixels: int) -> Row:
             "thumbnail": largest.get("thumbnail"),
             "image_thumbnails": [image.get("thumbnail") for image in images],
             "image_measures": images,
+            FIGURES: _locate_figures(page),
             EMBEDDED_IMAGES.name: [image | {"source": image["name"]} for image in decoded],
             "page_text": text,
         }
@@ -136,6 +148,14 @@ def format_opening(text: bytes) -> str:
     """Return the start of a text on one line, for people who browse a catalogue."""
     length = text_measures.OPENING_CHARACTERS
     return " ".join(text[: 8 * length].decode(errors="ignore").split())[:length]
+
+
+def _locate_figures(page: PageRecord) -> list[list[int] | None]:
+    """Convert the `figure` of each slot from offsets in characters to offsets in bytes."""
+    offsets = {0: 0}
+    for start, end in pairwise(sorted({0, *(at for slot in page.slots for at in slot.figure or ())})):
+        offsets[end] = offsets[start] + len((page.text or "")[start:end].encode())
+    return [[offsets[at] for at in slot.figure] if slot.figure else None for slot in page.slots]
 
 
 def _measure_slots(page: PageRecord, max_pixels: int) -> Iterator[Row]:

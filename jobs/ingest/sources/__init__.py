@@ -198,6 +198,8 @@ class ImageSlot:
     """The reason why the image is not loaded, such as `no_file`."""
     shown_side: int | None = None
     """The longest side, in pixels, that the page states for displaying the image."""
+    figure: tuple[int, int] | None = None
+    """The start and end of the text that the page's structure ties to the image, in characters."""
 
 
 @dataclass(frozen=True)

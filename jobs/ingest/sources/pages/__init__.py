@@ -10,7 +10,7 @@ completes a draft from files and downloads.
 2. `markdown_pages.py` converts Markdown to HTML.
 3. `html_pages.py` parses the HTML (`html_tree.py`), rewrites formulas and raised text (`notation.py`), and
    removes the boilerplate (`main_content.py`). It then writes the text (`html_tables.py`) and lists the
-   images (`image_tags.py`).
+   images (`image_tags.py`) with their captions (`figures.py`).
 
 `image_paths.py` finds the file that a page refers to.
 """

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
 
 from nextscale.jobs.ingest.sources import ImageSlot, PageRecord
 from nextscale.jobs.ingest.sources.mapped.cells import Media
@@ -67,6 +68,24 @@ class DraftBuilder:
         self._slots.append(ImageSlot(self._length, name_image(choices[0]), problem, shown_side))
         self._choices.append(() if problem else choices)
         require_at_most(len(self._slots), MAX_IMAGES, "images")
+
+    @property
+    def length(self) -> int:
+        """The number of characters of text so far."""
+        return self._length
+
+    def tie_caption(self, numbers: Sequence[int], start: int, end: int) -> None:
+        """Tie a range of the text to the images with these numbers. Call this for inner figures first.
+
+        An image with a caption of its own keeps that caption. The first and the last image also take the
+        text on their outer side, which is the caption of the whole figure.
+        """
+        for number in numbers if start < end else ():
+            slot = self._slots[number]
+            low, high = slot.figure or (start, end)
+            low = min(low, start) if number == numbers[0] else low
+            high = max(high, end) if number == numbers[-1] else high
+            self._slots[number] = replace(slot, figure=(min(low, slot.offset), max(high, slot.offset)))
 
     def build(
         self,

@@ -19,6 +19,7 @@ from nextscale.jobs.ingest.sources.pages.drafts import (
     PageError,
     require_at_most,
 )
+from nextscale.jobs.ingest.sources.pages.figures import find_captions
 from nextscale.jobs.ingest.sources.pages.html_tables import align_tables
 from nextscale.jobs.ingest.sources.pages.html_tree import (
     CELLS,
@@ -55,6 +56,7 @@ def parse_html(place: str, page: Converted, embedded: Mapping[str, bytes]) -> Dr
     # The limits are checked here too, so that a page beyond one is refused before the slow steps.
     require_at_most(count_characters(root.text_content()), MAX_TEXT_CHARACTERS, "characters of text")
     require_at_most(sum(1 for _ in root.iter(*IMAGES)), MAX_IMAGES, "images")
+    captions = find_captions(root)  # The next step replaces the tags of small print.
     notation.mark_styles(root)
     if not page.is_only_content:
         # A folder of Markdown should not load trafilatura.
@@ -64,6 +66,7 @@ def parse_html(place: str, page: Converted, embedded: Mapping[str, bytes]) -> Dr
         characters, outside = characters + more, outside | images
     writer = _Writer(root, embedded, problems | dict.fromkeys(outside, "navigation"))
     writer.visit(root)
+    writer.tie_captions(captions)
     return writer.page.build(place, canonical(metadata), characters, tuple(dropped))
 
 
@@ -82,6 +85,8 @@ class _Writer:
         self._embedded, self._base = embedded, str(root.xpath("string(//base/@href)"))
         self._blank_columns = align_tables(root)
         self._items = Counter[Element]()
+        self._ranges: dict[Element, tuple[int, int]] = {}  # An element comes after its descendants.
+        self._numbers: dict[Element, int] = {}
         self._mark = ""  # The mark of a heading, list item or cell waits for the element's first text.
 
     def visit(self, element: Element, is_preformatted: bool = False) -> None:
@@ -92,17 +97,25 @@ class _Writer:
         if element.tag in IMAGES or (gap == "\n\n" and not element.text_content().strip()):
             for image in element.iter(*IMAGES):
                 versions = list_versions(image, self._base, self._embedded)
+                self._numbers[image] = len(self._numbers)
                 self.page.add_image(versions or ("",), self._problems.get(image), find_shown_side(image))
             return
         is_preformatted |= element.tag == "pre"
         mark = self._choose_mark(element) if gap else ""
-        self._mark = mark or self._mark
+        self._mark, start = mark or self._mark, self.page.length
         self._add_text(element.text, is_preformatted)
         for child in element:
             self.visit(child, is_preformatted)
             self._add_text(child.tail, is_preformatted)
         self._mark = "" if mark else self._mark
+        self._ranges[element] = start, self.page.length
         self.page.separate(gap)
+
+    def tie_captions(self, captions: Mapping[Element, list[Element]]) -> None:
+        """Tie the text of each visited element in a result of `find_captions` to that element's images."""
+        for element, (start, end) in self._ranges.items():
+            numbers = [self._numbers[one] for one in captions.get(element, ()) if one in self._numbers]
+            self.page.tie_caption(numbers, start, end)
 
     def _choose_mark(self, element: Element) -> str:
         if re.fullmatch("h[1-6]", element.tag):

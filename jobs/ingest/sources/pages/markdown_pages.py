@@ -135,7 +135,8 @@ class _Renderer:
             argument = f"![](<{argument}>)"
         elif "=" in argument or "{" in argument:
             argument = self.remover.convert_tag(f"{name} {argument}")
-        return self.render(f"{argument}\n\n{content}", depth)
+        markup = self.render(f"{argument}\n\n{content}", depth)
+        return f"<figure>{markup}</figure>" if name in ("figure", "subfigure", "figure-md") else markup
 
 
 def _holds_markdown(block: str) -> bool:

@@ -98,7 +98,8 @@ class MarkupRemover:
         if not (paths or captions or is_closing):
             self.dropped.append(name[0] if name else "template")
         images = "".join(self._format_image(path if "/" in path else BY_NAME + path) for path in paths)
-        return images + "".join(f"<br>{escape(one, quote=False)}<br>" for one in captions[:1])
+        caption = escape(captions[0], quote=False) if captions else None
+        return images if caption is None else f'{images}<br><span role="caption">{caption}</span><br>'
 
     def _replace(self, found: re.Match[str]) -> str:
         match found.lastgroup:
