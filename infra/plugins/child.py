@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import difflib
 import faulthandler
 import importlib
@@ -13,9 +14,9 @@ import signal
 import sys
 import traceback
 import zlib
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import AsyncIterable, Awaitable, Callable, Iterable, Iterator, Mapping
 from dataclasses import dataclass
-from functools import partial
+from functools import cache, partial
 from importlib.machinery import SourceFileLoader
 from importlib.util import module_from_spec, spec_from_file_location
 from multiprocessing.connection import Connection
@@ -107,7 +108,7 @@ class _LoadedPlugin:
         `Problem`.
         """
         count = len(arguments[0])  # Count now, because the plug-in may modify the list.
-        values = self._function(method)(*arguments, **keywords)
+        values = _resolve_async(self._function(method)(*arguments, **keywords))
         try:
             return [_check_value(check, value) for value in as_list(values, count)]
         except BadValueError as error:
@@ -115,7 +116,7 @@ class _LoadedPlugin:
 
     def begin(self, method: str | None, arguments: Any, keywords: Any, check: Callable[[Any], Any]) -> None:
         """Call a plug-in that returns a list or generator, and store the result for `advance` to read."""
-        values = self._function(method)(*arguments, **keywords)
+        values = _resolve_async(self._function(method)(*arguments, **keywords))
         if isinstance(values, str | bytes | Mapping) or not isinstance(values, Iterable):
             raise BadValueError(f"{describe_value(values)}, not a list or a generator")
         self._stream = (_check_value(check, value, values) for value in values)
@@ -130,6 +131,46 @@ class _LoadedPlugin:
     def _function(self, method: str | None) -> Any:
         function = getattr(self._call, method) if method else self._call
         return partial(function, **self._options) if self._options else function
+
+
+def _resolve_async(result: Any) -> Any:
+    """Await the result of an `async def` function, and make the result of an async generator iterable."""
+    if inspect.isawaitable(result):
+        result = _await(result)
+    is_async = isinstance(result, AsyncIterable) and not isinstance(result, Iterable)
+    return _AwaitingIterator(result) if is_async else result
+
+
+class _AwaitingIterator:
+    """An ordinary iterator over the values of an asynchronous iterable."""
+
+    def __init__(self, values: AsyncIterable[Any]) -> None:
+        self._values = aiter(values)
+
+    def __iter__(self) -> Iterator[Any]:
+        return self
+
+    def __next__(self) -> Any:
+        try:
+            return _await(anext(self._values))
+        except StopAsyncIteration:
+            raise StopIteration from None
+
+    @property
+    def gi_frame(self) -> Any:
+        """The frame of the suspended generator, under the name that an ordinary generator has for it."""
+        return getattr(self._values, "ag_frame", None)
+
+
+def _await(awaitable: Awaitable[Any]) -> Any:
+    return _open_event_loop().run_until_complete(awaitable)
+
+
+@cache
+def _open_event_loop() -> asyncio.AbstractEventLoop:
+    """Return the one event loop of all calls, because a plug-in's clients and locks are bound to a loop."""
+    asyncio.set_event_loop(loop := asyncio.new_event_loop())
+    return loop
 
 
 def _disable_bytecode_cache(root: str | None, package: str) -> None:

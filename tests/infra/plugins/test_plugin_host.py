@@ -229,3 +229,43 @@ def test_memory_that_runs_out_halves_the_lists_and_blames_no_record(tmp_path, mo
                 host.each([record], check=number)
         # A kill that the kernel does not count is a crash like any other.
         assert "crashed its process" in host.each(["killed"], check=number)[0].detail
+
+
+ASYNC = """\
+import asyncio
+async def f(items):
+    await asyncio.sleep(0)
+    return [1 / item for item in items]
+async def generate(items):
+    for item in items:
+        await asyncio.sleep(0)
+        yield item
+class Client:
+    def __init__(self):
+        self.lock = asyncio.Lock()
+    async def one(self, item):
+        async with self.lock:
+            await asyncio.sleep(0)
+            return item
+    async def __call__(self, items):
+        return await asyncio.gather(*map(self.one, items))
+"""
+
+
+def test_an_async_function_is_awaited_and_its_error_names_the_line(tmp_path):
+    with Host(plugin(tmp_path, ASYNC)) as host:
+        found = details(host.each([2, 0, 4], check=number))
+    assert found == [0.5, "mine.py:4: ZeroDivisionError: division by zero", 0.25]
+
+
+def test_an_async_generator_is_read_like_an_ordinary_one(tmp_path):
+    with Host(plugin(tmp_path, ASYNC, "generate")) as host:
+        assert host.each([1, 2], check=number) == [1, 2]
+        found = details(host.stream_each([1, None, 3], check=number))
+    assert found == [1, "mine.py:8: yielded None, not a number", 3]
+
+
+def test_the_lock_of_an_async_class_works_in_every_call(tmp_path):
+    with Host(plugin(tmp_path, ASYNC, "Client")) as host:
+        # A stream has no retries of single inputs, which would hide a second event loop.
+        assert [list(host.stream([1, 2], check=number)) for _ in range(2)] == [[1, 2]] * 2
