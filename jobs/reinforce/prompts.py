@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
@@ -17,6 +18,7 @@ from nextscale.jobs.curate.corrections.settings import captioned_folders
 from nextscale.jobs.evaluate.real_images import RealImage
 from nextscale.jobs.generate import output_files
 from nextscale.jobs.generate.prompt_files import read_prompt_file
+from nextscale.jobs.ingest.sources.mapped.cells import parse_nested
 from nextscale.jobs.ingest.sources.settings import EditTask
 from nextscale.jobs.ingest.sources.text_files.delimited import is_table
 from nextscale.jobs.ingest.sources.text_files.json_lines import is_json
@@ -177,6 +179,10 @@ class _Row(BaseModel):
     example: str | None = None
 
 
+_LIST_KEYS = ("include", "exclude", "images")
+"""The keys of `_Row` whose values are lists, which a table can hold only as text."""
+
+
 def _read_file(path: Path) -> list[Prompt]:
     file = path / "prompts.jsonl" if path.is_dir() else path
     fix = "Set reinforcement.prompts.path to a .txt, .jsonl or .csv file with one prompt per line"
@@ -208,6 +214,9 @@ def _parse(values: dict[str, Any], folder: Path) -> Prompt:
             raise ValueError(f"{name!r} is outside the folder")
         return folder / name
 
+    values = values | {
+        key: _parse_list(key, values[key]) for key in _LIST_KEYS if isinstance(values.get(key), str)
+    }
     row = _Row.model_validate({key: value for key, value in values.items() if value is not None})
     names = (row.image, *row.images) if row.image else row.images
     truth = Truth(tag=row.tag, include=row.include, exclude=row.exclude, background=row.background)
@@ -215,3 +224,21 @@ def _parse(values: dict[str, Any], folder: Path) -> Prompt:
     claims = judge(Found("", ()), truth)
     images, example = tuple(map(inside, names)), inside(row.example) if row.example else None
     return Prompt(normalise(row.prompt), truth if claims else None, images, example, values)
+
+
+def _parse_list(key: str, text: str) -> list[Any]:
+    """Parse the list in a table's cell, which is JSON or, as pandas writes it, in Python's syntax.
+
+    Raises:
+        ValueError: the text is neither a list nor a single clause.
+    """
+    if text.strip() in ("", "null"):
+        return []
+    if not isinstance(value := parse_nested(text), list | dict):
+        raise ValueError(f"{key}: the text {text[:60]!a} is not a list in JSON")
+    try:
+        # Reward servers get this value as JSON, but Python's syntax also has sets and bytes.
+        json.dumps(value)
+    except (TypeError, RecursionError) as error:
+        raise ValueError(f"{key}: the text has a value that JSON cannot hold") from error
+    return value if isinstance(value, list) else [value]

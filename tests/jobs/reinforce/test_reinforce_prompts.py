@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import csv
+import json
 from pathlib import Path
 from typing import Any
 
@@ -53,6 +55,9 @@ def test_a_text_file_has_one_per_line(tmp_path: Path, encoding: str) -> None:
         ('{"prompt": "a", "images": ["../a.png"]}', ":2: '../a.png' is outside"),
         ('{"prompt": "a", "example": "/etc/passwd"}', ":2: '/etc/passwd' is outside"),
         ('{"prompt": "a", "include": [{"position": ["above", 4]}]}', ":2: position refers to clause 4"),
+        ('{"prompt": "a", "include": "[{class"}', ":2: include: the text .* is not a list in JSON"),
+        ('{"prompt": "a", "include": "[{1, 2}]"}', ":2: include: the text has a value that JSON cannot"),
+        ('{"prompt": "a", "images": "[\\"../a.png\\"]"}', ":2: '../a.png' is outside"),
         ("", ": there are no prompts"),
     ],
 )
@@ -60,3 +65,15 @@ def test_a_wrong_line_is_named(tmp_path: Path, line: str, problem: str) -> None:
     (tmp_path / "prompts.jsonl").write_text(f"\n{line}\n")
     with pytest.raises(UserError, match=f"prompts.jsonl{problem}"):
         read({"path": str(tmp_path)})
+
+
+@pytest.mark.parametrize("as_text", [json.dumps, repr, lambda clauses: json.dumps(clauses[0])])
+def test_clauses_in_a_table_are_read_like_lists(tmp_path: Path, as_text: Any) -> None:
+    clauses = {"include": [{"class": "circle", "count": 2}], "exclude": [{"class": "circle", "count": 3}]}
+    (tmp_path / "p.jsonl").write_text(json.dumps({"prompt": "two circles", "note": "[1]"} | clauses))
+    with (tmp_path / "p.csv").open("w", newline="") as file:
+        rows = [("prompt", "note", *clauses), ("two circles", "[1]", *map(as_text, clauses.values()))]
+        csv.writer(file).writerows(rows)
+    (found,) = read({"path": str(tmp_path / "p.csv")})
+    assert found.truth is not None
+    assert [found] == read({"path": str(tmp_path / "p.jsonl")})
