@@ -11,6 +11,7 @@ from nextscale.jobs.common.media.text_checks.signs import Sign, find_phrases, fi
 _ERROR_FORM = re.compile(
     r"[a-z](?:Error|Exception)\b|^\W{0,3}(?i:(?:\w+ )?(?:error|exception|fatal|fehler|erreur)"
     r"(?: code| \d{1,4})?(?: ?[:\]]| -))|^(?:HTTP\S{0,4} )?[45][0-2]\d:? [A-Z(]|Traceback \(most"
+    r"|\w\(\w+=|^\w+: \(\d+\)"
     r"|^\[?\{\s?[\"']\w+[\"']:|^<(?i:!doctype|html|\?xml)|\[Errno|\b[A-Z]{4,}_[A-Z]{4,}\b|\bE(?:CONN|TIMED)[A-Z]+"
 )
 _NO_VALUE = re.compile(r"null|undefined|n/a|\[object object\]|\{\{? ?\w+ ?\}?\}|\[\]|\{\}|<null>|<none>")
@@ -50,7 +51,7 @@ def check_form(text: str, by_model: bool, purpose: Purpose) -> CheckedText | Non
     elif is_failure and not is_described and purpose == "description":
         share = max(map(_measure_technical_share, (words, split_words(SENTENCE_END.split(start)[0]))))
         if share >= 0.2:
-            return reject_or_doubt(text, "error_message", share >= (0.25 if by_model else 0.5))
+            return reject_or_doubt(text, "error_message", share >= (0.25 if by_model else 0.45))
     if len(text) <= _MAX_PLACEHOLDER and purpose != "reply":
         if _NO_VALUE.fullmatch(lower := start.lower()):
             return CheckedText(None, "placeholder")

@@ -53,7 +53,7 @@ def cut_loops(text: str, by_model: bool, purpose: Purpose) -> CheckedText | None
         first, period, end = loop
         piece = text[first : first + period]
         # Tables and code repeat their layout, and a person may repeat a phrase once or twice for emphasis.
-        is_meant = (not by_model and period < 40 and end - first < min(4 * period, 100)) or (
+        is_meant = (not by_model and period < _MIN_LOOP and end - first < min(4 * period, 100)) or (
             purpose == "reply" and (end - first < 200 or not split_words(piece))
         )
         stop = end if is_meant or piece.isspace() else _find_cut(text, first, period, end)

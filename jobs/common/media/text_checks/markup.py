@@ -12,6 +12,7 @@ _IMAGE_PLACE = re.compile(r"<img>\s?<\|image_(\d+)\|>\s?</img>|<\|image_(\d+)\|>
 _TOKEN = re.compile(
     r"<[|\uff5c][^<>\s]{1,40}>|<__dj__\w{1,20}>|</?(?:img|s|bos|eos|pad|unk|caption|answer|output)>|\[/?INST\]"
     r"|<(?:start|end)_of_\w{1,20}>|<fake_token_around_image>|<loc_?\d{1,4}>|<</?SYS>>|\[(?:CLS|SEP|PAD|UNK|IMG)\]"
+    r"|<box>[^<]{0,60}</box>|</?ref>|<[A-Z_]{0,20}CAPTION>|^[\[{](?i:image|img)[ _-]?\d?[\]}]"
     r"|\b(?:USER|ASSISTANT):|^\s?<(?:image|video)(?:[ _]?\d)?>|<(?:image|video)(?:[ _]?\d)?>\s?$"
 )
 _THOUGHT_END = re.compile(r"</think(?:ing)?>")

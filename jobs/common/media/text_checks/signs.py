@@ -50,6 +50,7 @@ _PHRASES = {
         "すみません, 죄송, 미안, عذر, آسف, क्षमा, खेद"
     ),
     Sign.INABILITY: (
+        "outside what i, beyond what i, outside my, beyond my, "
         "can't, cannot, cant, can not, couldn't, could not, unable, not able, won't, will not, "
         "not going to, decline, refuse, not comfortable, feel comfortable, rather not, prefer not, "
         "not allowed, not permitted, not possible, have the ability, have the capability, no way to, "
@@ -83,6 +84,7 @@ _PHRASES = {
         "ないよう, 않, 없"
     ),
     Sign.DELIVERY: (
+        "without seeing, "
         "upload, uploaded, uploading, reupload, attach, attaching, been attached, was attached, "
         "image attached, photo attached, file attached, provided, receive, received, come through, "
         "came through, go through, load, resend, send, sent, share, shared, supplied, include, included, "
@@ -92,6 +94,7 @@ _PHRASES = {
         "アップロード, 첨부, 업로드"
     ),
     Sign.OFFER: (
+        "tell me if, if you want, thanks for sharing, thank you for sharing, lass mich wissen, sag mir, "
         "let me know, feel free, would you like, do you want me, want me to, shall i, should i, "
         "hope this helps, hope that helps, hope this description, i hope this, anything else, if you need, "
         "if you'd like, if you would like, if you have any, happy to help, glad to help, happy to describe, "
@@ -109,6 +112,7 @@ _PHRASES = {
         "人工智能助手, 语言模型, aiとして"
     ),
     Sign.FAILURE: (
+        "maximum context, "
         "error, errors, errno, failed, failure, exception, traceback, timeout, timed out, exceeded, "
         "exceeds, exhausted, denied, unavailable, invalid, incorrect, unauthorized, forbidden, refused, "
         "not found, does not exist, no such, out of memory, too many, too large, bad gateway, bad request, "

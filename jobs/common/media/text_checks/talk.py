@@ -20,7 +20,12 @@ _PRESENTING = re.compile(
     r"|aqui|ecco|вот)\b|以下|这是|下面|こちら"
 )
 _ECHO = re.compile(r"(?i)(?:please )?(?:describe|(?:write|generate|provide) an? [\w ]{0,20}for) th")
-_MORE_HELP = re.compile(r"(?i)helps|anything else|need|detail|version")
+_SEEING = re.compile(r"(?i)\b(?:see|sehe|vois|veo|vejo|vedo|zie|вижу)\b|看")
+_PRAISE = re.compile(r"(?i)(?:what an? |great |nice )[\w ]{0,20}(?:image|picture|photo|shot)!")
+_ANNOUNCING = re.compile(
+    r"(?i)\b(?:let me|i['\u2019](?:ll|ve)|i (?:will|have)) .{0,30}(?:descri|caption|analy)"
+)
+_MORE_HELP = re.compile(r"(?i)helps|anything else|need|detail|version|shorter|longer|sharing|mehr")
 _PERCEIVING = re.compile(r"(?i)\b(?:you|i|we) (?:can |could |also |will )*(?:see|notice|observe)\b")
 _NOT_WRITER = re.compile(
     r"\bI(?=[-.]\w| \w{2,20}i\b)|(?<=[a-z] )(?:[A-Z][a-z]+ |letter )I\b|\bi (?!can|am|do|won|will|apol)"
@@ -70,7 +75,9 @@ def remove_talk(text: str, by_model: bool, purpose: Purpose) -> CheckedText | No
     masked, start = mask_quotations(text), opener.end() if opener else 0
     ends = [one.end() for one in SENTENCE_END.finditer(masked, start) if start < one.end() < len(text)]
     kept: list[str] = []
-    doubt, is_cut = None, bool(opener and by_model)
+    # A person may start with "Okay, ...", but does not answer "Certainly!" before a description.
+    is_answer = opener and purpose == "description" and "," not in opener[0] and text.count(" ") > 4
+    doubt, is_cut = None, bool(opener and (by_model or is_answer))
     for begin, end in zip([start, *ends], [*ends, len(text)], strict=True):
         reason, is_sure = _classify_sentence(masked[begin:end], by_model, purpose)
         if is_sure and reason != "chatter" and not kept:
@@ -140,7 +147,7 @@ def _find_refusal(one: _Sentence) -> _Verdict | None:
         if one.has(Sign.WRITER) and len(one.text) < 30:
             return "refusal", False
     if {Sign.WRITER, Sign.IMAGE, Sign.NEGATION} <= one.signs and one.purpose == "description":
-        return "no_image", one.is_strict
+        return "no_image", one.is_strict or (len(one.text) < 50 and bool(_SEEING.search(one.text)))
     return None
 
 
@@ -148,16 +155,22 @@ def _find_chatter(one: _Sentence) -> _Verdict | None:
     """Judge a sentence that introduces a description, repeats the prompt, or turns to the reader."""
     text, is_personal = one.text.rstrip(), one.has(Sign.WRITER, Sign.READER)
     is_preface = text.endswith((":", "\uff1a"))
-    is_about_answer = one.has(Sign.TASK) or (is_preface and one.has(Sign.WRITER, Sign.IMAGE))
+    is_about_answer = one.has(Sign.TASK) or (is_preface and one.has(Sign.WRITER, Sign.READER, Sign.IMAGE))
     if one.purpose != "reply" and is_about_answer and _PRESENTING.match(text):
         return "chatter", one.by_model or is_preface
     if one.purpose != "description":
         return None
-    if one.has(Sign.IMAGE) and _ECHO.match(text):
+    if (
+        (one.has(Sign.IMAGE) and _ECHO.match(text))
+        or _ANNOUNCING.search(text)
+        or (one.by_model and _PRAISE.match(text))
+    ):
         return "chatter", True
     if one.has(Sign.OFFER):
         is_about_task = one.has(Sign.TASK) or bool(_MORE_HELP.search(text))
-        return "chatter", one.by_model or (is_about_task and (is_personal or "helps" in text))
+        return "chatter", one.by_model or (
+            is_about_task and (is_personal or "helps" in text or "sharing" in text)
+        )
     if one.is_strict and (is_personal or text.endswith("?")) and not _PERCEIVING.search(text):
         # A pronoun late in a sentence may be impersonal, as in "a ride that drops you".
         is_early = not find_signs(split_words(text)[:4]).isdisjoint((Sign.WRITER, Sign.READER))
