@@ -303,3 +303,22 @@ def test_the_other_families_follow_and_their_siblings_inherit_nothing(ray_sessio
             assert visitor.read(f"/data/{key}").count("corrected: reject") == 1
             assert "corrected: reject" in visitor.read(f"/data/{key}", source=first)
             assert visitor.sources(f"/data/{key}", reason="forgotten") == [last]
+
+
+def test_the_path_of_a_video_or_of_its_caption_stands_for_its_clips(ray_session, tmp_path):
+    write_video(tmp_path / "videos/a.mp4", 20, "shapes that turn")
+    rows = [f"{name},{start},{start + 1.4},shapes" for name in ("b.mp4", "b.mp4.mp4") for start in (0, 1.5)]
+    for number, name in enumerate(("b.mp4", "b.mp4.mp4")):
+        write_video(tmp_path / "videos" / name, 21 + number, "")
+        (tmp_path / "videos" / name).with_suffix(".txt").unlink()
+    (tmp_path / "videos/metadata.csv").write_text("\n".join(["file_name,start,end,caption", *rows]))
+    source = {"kind": "folder", "uri": str(tmp_path / "videos")}
+    project = nextscale.Project(
+        "finetune", tmp_path / "home", {"sources.t2i": None, "sources.video": source, "replay": None}
+    )
+    project.run("video/scored")
+    with pytest.raises(UserError, match=r"has 2 clips.*b\.mp4#t=0\.000"):
+        project.correct([{"record": "b.mp4", "text": "a kite"}], "video")
+    project.correct([{"record": one, "action": "reject"} for one in ("a.txt", "b.mp4")], "video")
+    names = [one.name for one in read_corrections(project.home).wanted_identities["video"].values()]
+    assert sorted(name.partition("#t=")[0] for name in names) == ["a.mp4", "b.mp4", "b.mp4"]

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
 from nextscale.assets.lineage.home import files, finished
-from nextscale.assets.lineage.match import Among, Condition, matching
+from nextscale.assets.lineage.match import Among, Called, Condition, matching
 from nextscale.assets.lineage.record_files import find_file_records
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import FAMILIES, SOURCE_SPECS, SPECS, families_with_records
@@ -145,6 +145,10 @@ def _group_by_kind(recipe: Recipe, entries: Iterable[_Entry], found: _Found) -> 
             if texts and _is_cut(key, row):
                 fix = f"Name a piece, such as {row['source']}#piece=1; `nextscale trace` lists them"
                 raise UserError("is cut into pieces, which have the texts", record, fix)
+            if texts and len(clips := {one["source"] for _, one in found[record].values()}) > 1:
+                raise UserError(
+                    f"has {len(clips):,} clips", record, f"Name one of them, such as {min(clips)}"
+                )
             if texts or task:
                 before = actions["text"].get(id_, Target())
                 actions["text"][id_] = make_target(row["source"], before.texts | texts, task or before.task)
@@ -195,7 +199,10 @@ def _list_spellings(record: str, roots: Mapping[str, str]) -> list[str]:
 
 
 def _find_records(workspace: Workspace, family: str, records: Sequence[str]) -> _Found:
-    """Return the latest asset and catalogue row of each sample that a name or an id refers to."""
+    """Return the latest asset and catalogue row of each sample that a name or an id refers to.
+
+    The name of a video refers to all of its clips.
+    """
     source = workspace.recipe.sources.given().get(family)
     parts = (
         {f"{name}/": one for name, one in source.parts.items()} if isinstance(source, Mix) else {"": source}
@@ -211,6 +218,9 @@ def _find_records(workspace: Workspace, family: str, records: Sequence[str]) -> 
         found[row["source"]][id_] = key, row
         if id_ not in found[id_] or not may_be_copy(key, row):
             found[id_][id_] = key, row
+    if unknown := {one for own in spellings.values() if found.keys().isdisjoint(own) for one in own}:
+        for key, row in _iter_rows(workspace, family, {"source": Called(unknown)}):
+            found[video_of(row["source"])][format_id(row["sample_id"])] = key, row
     known = ((record, [one for one in own if one in found]) for record, own in spellings.items())
     return {record: found[own[0]] for record, own in known if own}
 
