@@ -48,10 +48,14 @@ _SPEAKERS = ("human", "gpt", "user", "assistant")
 
 CURRENT_READERS = b"all lists\n"
 """The content of a source's `.corrected` marker. Releases 0.4.0 and 0.5.0 left the marker empty."""
+CURRENT_PAGE_READERS = b"ends of paths\n"
+"""The content of that marker for a source with pages. Release 0.7.0 found no image by the end of its path."""
 
 
-def find_earlier_setting(marker: bytes | None) -> type[Setting] | None:
+def find_earlier_setting(marker: bytes | None, has_pages: bool = False) -> type[Setting] | None:
     """Return the class that lists a source as its stored listing was made, or None if that is current."""
+    if has_pages and marker == CURRENT_READERS:
+        return Setting
     return EarlierSetting if marker is None else None if marker else LimitedSetting
 
 

@@ -2,6 +2,7 @@
 
 That release found other text and other images in the same pages. Its reader is gone, so its results are taken
 from the home: the images of each shard from the stored listing, and the text from the output of `web/scored`.
+The stored listings of release 0.7.0 are kept in the same way, because it resolved fewer links of a vault.
 """
 
 from __future__ import annotations

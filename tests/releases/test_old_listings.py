@@ -18,6 +18,7 @@ from nextscale.jobs.compat.earlier_listings import EarlierSetting, LimitedSettin
 from nextscale.jobs.ingest.sources import discover as discovery
 from nextscale.jobs.ingest.sources.discover import discover, raw_outputs
 from nextscale.jobs.ingest.sources.listings.changes import changes_of
+from nextscale.jobs.ingest.sources.pages.image_paths import ImageFinder
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.recipes.drafting import begin
 
@@ -133,6 +134,22 @@ def test_a_folder_whose_lists_were_missed_keeps_its_listing_with_a_warning(tmp_p
     corrected, _ = listed(is_in_use=lambda _family: False)
     assert corrected != stored
     assert listed() == (corrected, None)
+
+
+def test_a_vault_keeps_the_listing_that_lacks_the_images_of_short_links(tmp_path, monkeypatch):
+    put(tmp_path / "in", {"page.md": "Look.\n\n![[kites/a.png]]\n", "files/kites/a.png": "A"})
+    recipe, home = small_recipe(f"sources.web={{kind: pages, uri: {tmp_path}/in}}"), str(tmp_path / "home")
+
+    def listed(**options):
+        discover(recipe, home, ["web"], **options)
+        return raw_outputs(recipe, home, "web")
+
+    with monkeypatch.context() as patch:
+        patch.setattr(ImageFinder, "_find_by_end", lambda _self, _end: None)
+        patch.setattr(discovery, "CURRENT_PAGE_READERS", discovery.CURRENT_READERS)
+        stored = listed()
+    assert listed() == listed() == stored
+    assert listed(is_in_use=lambda _family: False) == listed() != stored
 
 
 def test_a_changed_folder_gets_the_corrected_listing(tmp_path, old_home):

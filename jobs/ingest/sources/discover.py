@@ -41,7 +41,12 @@ from nextscale.infra.outputs.manifest import MANIFEST, Manifest, Output, digest,
 from nextscale.infra.system.terminal_text import printable
 from nextscale.jobs.common.fingerprints.places import as_compared
 from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.compat.earlier_listings import CORRECTED_SOURCES, CURRENT_READERS, find_earlier_setting
+from nextscale.jobs.compat.earlier_listings import (
+    CORRECTED_SOURCES,
+    CURRENT_PAGE_READERS,
+    CURRENT_READERS,
+    find_earlier_setting,
+)
 from nextscale.jobs.compat.earlier_pages import EarlierPageSetting
 from nextscale.jobs.ingest.sources import is_text
 from nextscale.jobs.ingest.sources.listings.changed_files import is_missing_file
@@ -159,7 +164,9 @@ def discover(
             storage.publish_bytes(place, text.encode())
         marker = _marker_uri(home, family, source)
         if result is not earlier and _has_corrected_reader(source):
-            storage.publish_if_changed(marker, CURRENT_READERS)
+            storage.publish_if_changed(
+                marker, CURRENT_PAGE_READERS if _has_pages(source) else CURRENT_READERS
+            )
         if result.summaries:
             publish_inventory(_inventory_uri(home, family, source), result.entries, result.summaries)
         found[family] = list(drops)
@@ -287,6 +294,10 @@ def _has_corrected_reader(source: Source) -> bool:
     return any(isinstance(one, (*CORRECTED_SOURCES, PageFolderSource)) for one in _parts(source).values())
 
 
+def _has_pages(source: Source) -> bool:
+    return any(isinstance(one, PageFolderSource) for one in _parts(source).values())
+
+
 def _list_with_earlier_readers(
     recipe: Recipe, home: str, family: Family, *, record: bool = False
 ) -> _ListedSource | None:
@@ -298,12 +309,13 @@ def _list_with_earlier_readers(
     source = recipe.sources.given()[family]
     if not _has_corrected_reader(source):
         return None
-    if not (earlier := find_earlier_setting(storage.find_bytes(_marker_uri(home, family, source)))):
+    marker = storage.find_bytes(_marker_uri(home, family, source))
+    if not (earlier := find_earlier_setting(marker, _has_pages(source))):
         return None
     if not (current := _read_fingerprints(home, family, source)):
         return None
     make_setting: Callable[..., Setting] = earlier
-    if any(isinstance(one, PageFolderSource) for one in _parts(source).values()):
+    if _has_pages(source):
         listings, inventory = raw_outputs(recipe, home, family).values(), _inventory_uri(home, family, source)
         make_setting = partial(EarlierPageSetting, listings=tuple(listings), inventory=inventory)
     try:

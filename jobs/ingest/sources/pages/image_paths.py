@@ -22,7 +22,7 @@ from nextscale.jobs.ingest.sources.names import PICTURES, split
 from nextscale.jobs.ingest.sources.selection.patterns import matches_any
 
 BY_NAME = "name:"
-"""The prefix of an address that gives only a file's name, in whichever folder, as Obsidian's links do."""
+"""The prefix of an address that may give only the end of a file's path, as Obsidian's links do."""
 
 _SCHEME = re.compile(r"[a-z][a-z0-9+.-]*:", re.IGNORECASE)
 _FILTERED = re.compile(r"""\{\{ *["']([^"']*)["'][^{}]*\}\}""")
@@ -39,33 +39,43 @@ class ImageFinder:
         """Index the `files` below `folder`. `exclude` has the source's patterns, for hidden folders."""
         self._folder, self._exclude = folder, exclude
         self._hidden: dict[str, dict[str, FileInfo]] = {}
-        self._is_vault = cache(self._find_vault)
+        self._is_vault, self._index_ends = cache(self._find_vault), cache(self._list_ends)
         self._files = {file.uri[len(folder) + 1 :]: file for file in files}
         self._folded = {_fold(path): file for path, file in self._files.items()}
-        self._by_name = defaultdict[str, list[FileInfo]](list)
-        for path, file in self._folded.items():
-            self._by_name[posixpath.basename(path)].append(file)
+        self._by_name = defaultdict[str, list[str]](list)
+        for path in self._folded:
+            self._by_name[posixpath.basename(path)].append(path)
 
     def find(self, page: str, address: str) -> FileInfo | None:
         """Return the file for an address in the page with the relative path `page`, or None."""
         if address.startswith(BY_NAME):
             name = address.removeprefix(BY_NAME)
-            return self.find(page, name) or self._find_by_name(name)
+            return self.find(page, name) or self._find_by_end(name)
         if _SCHEME.match(address):
             return None
         for path in (one for spelling in _list_spellings(address) for one in _iter_paths(page, spelling)):
             if file := self._files.get(path) or self._folded.get(_fold(path)) or self._find_hidden(path):
                 return file
-        is_short = "/" not in address and self._is_vault(posixpath.dirname(page))
-        return self._find_by_name(address) if is_short else None
+        return self._find_by_end(address) if self._is_vault(posixpath.dirname(page)) else None
 
-    def _find_by_name(self, name: str) -> FileInfo | None:
-        """Return the only file with a name, in whichever folder."""
-        named = self._by_name.get(_fold(name)) or self._by_name.get(_fold(unquote(name)), [])
-        return named[0] if len(named) == 1 else None
+    def _find_by_end(self, end: str) -> FileInfo | None:
+        """Return the only file whose path ends with a name, or with some folders and a name."""
+        spellings = (_fold(end), _fold(unquote(end)))
+        found = (self._index_ends(posixpath.basename(one)).get(one) for one in spellings)
+        files = next(filter(None, found), [])
+        return files[0] if len(files) == 1 else None
+
+    def _list_ends(self, name: str) -> dict[str, list[FileInfo]]:
+        """Return the files with a name under each end of their paths, such as `a.png` and `kites/a.png`."""
+        ends = defaultdict[str, list[FileInfo]](list)
+        for path in self._by_name.get(name, ()):
+            names = path.split("/")
+            for depth in range(len(names)):
+                ends["/".join(names[depth:])].append(self._folded[path])
+        return ends
 
     def _find_vault(self, path: str) -> bool:
-        """Return whether a subfolder is in a vault of Obsidian, whose links may give only a file's name."""
+        """Return whether a subfolder is in a vault of Obsidian, whose links may give the end of a path."""
         has_settings = ".obsidian" in storage.list_folders(storage.join(self._folder, path))
         return has_settings or (bool(path) and self._is_vault(posixpath.dirname(path)))
 
