@@ -25,6 +25,7 @@ from nextscale.pipelines.cli.formatting.inspect_collection import (
 
 if TYPE_CHECKING:
     from nextscale.jobs.ingest.sources.survey.collection import Collection
+    from nextscale.jobs.ingest.sources.survey.coverage import Coverage
     from nextscale.jobs.ingest.sources.survey.inventory import Summary
     from nextscale.jobs.ingest.sources.survey.preview import Preview
     from nextscale.jobs.ingest.sources.survey.proposal import Proposal
@@ -145,14 +146,14 @@ def _report_dataset(
 
     `short_command` is the `nextscale run FOLDER` that reads the dataset in the same way, if there is one.
     """
+    from nextscale.jobs.ingest.sources.survey.coverage import find_coverage, scan_proposal
     from nextscale.jobs.ingest.sources.survey.doubts import list_guesses, list_unused_columns
     from nextscale.jobs.ingest.sources.survey.preview import preview
-    from nextscale.jobs.ingest.sources.survey.scan import scan, tree_of
 
     setting = _setting(proposal, overrides)
     alternatives = [_describe_alternative(find) for find in proposal.alternatives]
     try:
-        listed = scan(setting, proposal.tree if setting.root.folder == proposal.folder else tree_of(setting))
+        listed = scan_proposal(proposal, setting)
     except UserError as error:
         if not alternatives or overrides:
             raise
@@ -165,7 +166,8 @@ def _report_dataset(
         source["splits"] = _state_splits(listed.splits)
     guesses, unused = list(list_guesses(proposal, setting)), list_unused_columns(setting, listed.shards)
     recipe, command, training = _suggest_usage(setting, source, seen)
-    lines = list(_lines(proposal, setting, listed.summary, seen))
+    coverage = find_coverage(proposal, listed)
+    lines = list(_lines(proposal, setting, listed.summary, coverage, seen))
     lines += _format_doubts(guesses, unused)
     if alternatives:
         lines += ["\nthe same files can also be read:", *(f"  {_as_line(one)}" for one in alternatives)]
@@ -181,6 +183,7 @@ def _report_dataset(
         "source": source,
         "found": str(proposal.found) if proposal.found else None,
         "also_found": [str(find) for find in proposal.others],
+        "also_read": coverage.also_read,
         "alternatives": alternatives,
         "guesses": guesses,
         "unused_columns": unused,
@@ -271,13 +274,14 @@ def _setting(proposal: Proposal, overrides: list[str]) -> Setting:
     return Setting(proposal.family, source)
 
 
-def _lines(proposal: Proposal, setting: Setting, files: Summary, seen: Preview) -> Iterator[str]:
+def _lines(
+    proposal: Proposal, setting: Setting, files: Summary, coverage: Coverage, seen: Preview
+) -> Iterator[str]:
     found = f"{proposal.found}; " if proposal.found else ""
     yield printable(f"{setting.root.folder}: {found}family {setting.family}, kind {setting.kind}")
     if proposal.is_file:
         yield "a source is a folder, so the following is about the folder that holds this file"
-    if proposal.others:
-        yield printable(f"also found: {'; '.join(map(str, proposal.others))}")
+    yield from map(printable, coverage.lines())
     yield ""
     yield from files.lines("")
     yield ""

@@ -21,13 +21,14 @@ long command, or put the word `photos` or `subjects` into the folder's name."""
 
 def format_collection(collection: Collection) -> Iterator[str]:
     """Yield the lines that list a collection's datasets, and what is left out."""
-    from nextscale.jobs.ingest.sources.survey.reading_report import format_left_out
+    from nextscale.jobs.ingest.sources.survey.reading_report import describe_doubts, format_left_out
 
     families = {member.family for member, _ in collection.members}
     yield printable(f"{collection.folder}: {len(families)} families")
     yield ""
     for member, seen in collection.members:
         yield from map(printable, _format_member(member, seen))
+        yield from (printable(f"  {line}") for line in describe_doubts(collection, member))
     if collection.left_out:
         yield "\nleft out:"
         yield from map(printable, format_left_out(collection.left_out))
@@ -45,6 +46,8 @@ def describe_collection(collection: Collection, command: str) -> dict[str, Any]:
             "source": member.source,
             "found": str(member.found),
             "also_found": [str(find) for find in member.proposal.others],
+            "also_read": member.coverage.also_read,
+            "left_out": member.coverage.left_out,
             "family_reason": member.role and member.role.reason,
         }
         | asdict(seen)
@@ -70,5 +73,4 @@ def _format_member(member: Member, seen: Preview) -> Iterator[str]:
     reason = f", because {member.role.reason}" if member.role else ""
     yield f"{member.name}/: {member.found}; kind {member.setting.kind}, family {member.family}{reason}"
     yield f"  {describe_records(member.family, seen)}"
-    if member.proposal.others:
-        yield f"  also found, and left out: {'; '.join(map(str, member.proposal.others))}"
+    yield from (f"  {line}" for line in member.coverage.lines())

@@ -17,11 +17,11 @@ from nextscale.jobs.common.media.images import DecodeError, decode_reduced
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.fit_section import JoiningFamily
 from nextscale.jobs.ingest.sources.settings import Listed, Mix, Sources
+from nextscale.jobs.ingest.sources.survey.coverage import scan_proposal
 from nextscale.jobs.ingest.sources.survey.doubts import list_guesses
 from nextscale.jobs.ingest.sources.survey.preview import Example, preview_with_images
 from nextscale.jobs.ingest.sources.survey.proposal import Proposal
 from nextscale.jobs.ingest.sources.survey.reading import UNIFIED_FAMILIES, name_part, recognise_folder
-from nextscale.jobs.ingest.sources.survey.scan import scan, tree_of
 from nextscale.jobs.ingest.sources.survey.setting import Setting, flow_yaml
 from nextscale.pipelines.cli.formatting.inspect_collection import describe_records
 from nextscale.pipelines.pages.data.pictures import SMALL
@@ -109,7 +109,7 @@ def _read_dataset(proposal: Proposal, family: str, source: dict[str, Any]) -> Da
     setting = Setting(
         family, getattr(Sources.model_validate({BASE_FAMILY: {"uri": "."}, family: source}), family)
     )
-    listed = scan(setting, proposal.tree if setting.root.folder == proposal.folder else tree_of(setting))
+    listed = scan_proposal(proposal, setting)
     seen, images = preview_with_images(setting, listed.shards)
     remarks = [line.strip() for line in listed.summary.lines("")]
     remarks += [

@@ -48,6 +48,8 @@ class Facts(TypedDict, total=False):
     """
     paths: list[str]
     """The paths by which the rows of a table refer to the file, as they are written there."""
+    parallel_lists: list[str]
+    """The columns of texts and of images in a table of pages, if they do not have the usual names."""
     spans: list[dict[str, Any]]
     """The fields of a `Span` for each span of a video that a list gives its own caption."""
     split: str

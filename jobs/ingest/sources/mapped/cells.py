@@ -19,6 +19,8 @@ Media = bytes | str
 IMAGE_START = re.compile(rb"\xff\xd8\xff|\x89PNG|GIF8|RIFF....WEBP|....ftyp(avif|hei[cx]|mif1)", re.DOTALL)
 """The pattern of the first bytes of an image file."""
 
+_RARER_START = re.compile(rb"II\*\0|MM\0\*|BM....\0\0\0\0|\0\0\0\x0c(jP  |JXL )", re.DOTALL)
+"""The pattern of the first bytes of a TIFF, BMP, JPEG 2000 or JPEG XL file."""
 _DATA_URL = re.compile(r"data:[\w/.+-]*;base64,")
 _BASE64_IMAGE = re.compile(r"(?=(/9j/|iVBORw0K|R0lGOD|UklGR)[A-Za-z0-9+/=\s]{32,}\Z)")
 """The pattern of a JPEG, PNG, GIF or WebP file in base64 without a prefix. The match is empty."""
@@ -108,6 +110,12 @@ def holds_image(value: Any) -> bool:
     return bool(
         value.startswith("data:image/") or _BASE64_IMAGE.match(value) or split(value.strip())[1] in PICTURES
     )
+
+
+def embeds_image(value: Any) -> bool:
+    """Return whether a cell holds the content of an image, as bytes or in base64, rather than its address."""
+    first = next(filter(None, as_media(value)), None)
+    return isinstance(first, bytes) and bool(IMAGE_START.match(first) or _RARER_START.match(first))
 
 
 def holds_spans(value: Any) -> bool:

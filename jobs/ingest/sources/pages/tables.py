@@ -1,6 +1,7 @@
 """List and read the published datasets of web pages, which have a page per row and its images as URLs.
 
 OmniCorpus-CC and OBELICS have the parallel lists `images` and `texts`, of which one is null at each position.
+Other tables of this form may name the lists differently, and may give their images by path or as bytes.
 MMC4 has a page's sentences in `text_list`, and matches each entry of `image_info` to one of them. The image
 is placed after that sentence, so that the model generates it from its description.
 """
@@ -9,20 +10,33 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
+from itertools import islice
 from typing import Any
 
+from nextscale.infra.files import storage
 from nextscale.infra.files.git_lfs import refuse_pointers
 from nextscale.infra.files.storage import FileInfo
 from nextscale.jobs.ingest.sources import PageRecord
 from nextscale.jobs.ingest.sources.fetched import PageLinks
+from nextscale.jobs.ingest.sources.layouts.paths import Finder, PathError, Tree
+from nextscale.jobs.ingest.sources.listings.entries import facts_of, with_facts
 from nextscale.jobs.ingest.sources.listings.listing import Listing
-from nextscale.jobs.ingest.sources.mapped.cells import as_media, cell, parse_nested
-from nextscale.jobs.ingest.sources.mapped.rows import TableRow, first_rows, is_any_table, iter_table
+from nextscale.jobs.ingest.sources.mapped.cells import as_media, cell, is_url, parse_nested
+from nextscale.jobs.ingest.sources.mapped.rows import (
+    FIRST_ROWS,
+    TableRow,
+    first_rows,
+    is_any_table,
+    iter_table,
+)
+from nextscale.jobs.ingest.sources.names import PICTURES, split
 from nextscale.jobs.ingest.sources.pages.drafts import Draft, DraftBuilder, PageError
-from nextscale.jobs.ingest.sources.pages.loading import PageLoader
+from nextscale.jobs.ingest.sources.pages.loading import PageLoader, format_path_key
 from nextscale.jobs.ingest.sources.settings import Mmc4Source, PageTableSource
 from nextscale.jobs.ingest.sources.shards import Shard, in_parts
+from nextscale.jobs.ingest.sources.tabular.parallel_columns import USUAL_COLUMNS, find_parallel_columns
 from nextscale.jobs.ingest.sources.tabular.tables import count_rows, parquet_files
 from nextscale.jobs.ingest.sources.tabular.values import canonical, json_value
 from nextscale.jobs.ingest.sources.text_files.json_lines import is_zipped_json
@@ -30,6 +44,7 @@ from nextscale.jobs.ingest.sources.text_files.lines import packed_copies
 
 WANTED = "Parquet or JSON files with pages"
 
+_SAMPLE_ROWS = 20
 _OBELICS_SEPARATOR = "END_OF_DOCUMENT_TOKEN_TO_BE_REPLACED"
 """The placeholder with which OBELICS separates the stories of one page."""
 
@@ -42,16 +57,17 @@ def list_shards(source: PageTableSource, files: Sequence[FileInfo]) -> Listing:
         one for one in files if (is_any_table(one) or one.uri in zipped) and one.uri not in listing.ignored
     ]
     refuse_pointers(tables)
-    columns = _list_columns(source)
-    for file in tables:
-        first = first_rows(file)
-        if not any(
-            row.cells.keys() >= {*columns} or row.reason in ("not_parquet", "damaged") for row in first
-        ):
-            listing.ignored[file.uri] = "a table without the columns {!r} and {!r}".format(*columns)
-            continue
-        for start, count in _split_table(file, source.shard_records):
-            listing.append(Shard(f"{len(listing):06d}", (file,), count, start))
+    usual = _list_columns(source)
+    found = [file for file in tables if _has_columns(file, usual)]
+    if not found and not isinstance(source, Mmc4Source):
+        found = list(filter(None, map(_find_columns, tables)))
+    lacking = {file.uri for file in tables} - {file.uri for file in found}
+    listing.ignored |= dict.fromkeys(lacking, "a table without the columns {!r} and {!r}".format(*usual))
+    images = [] if isinstance(source, Mmc4Source) else [one for one in files if split(one.uri)[1] in PICTURES]
+    tree = Tree(storage.absolute(source.uri).rstrip("/"), images) if images else None
+    for file in found:
+        for start, count, own in _split_with_images(source, file, tree):
+            listing.append(Shard(f"{len(listing):06d}", (file, *own), count, start))
     return listing
 
 
@@ -67,9 +83,50 @@ def links(source: PageTableSource, shard: Shard) -> Iterator[PageLinks]:
     return map(PageLoader(source, shard).list_links, _iter_drafts(source, shard))
 
 
-def _list_columns(source: PageTableSource) -> tuple[str, str]:
-    """Return the names of a dataset's columns of texts and of images."""
-    return ("text_list", "image_info") if isinstance(source, Mmc4Source) else ("texts", "images")
+def _list_columns(source: PageTableSource, table: FileInfo | None = None) -> tuple[str, str]:
+    """Return the names of the columns of texts and of images, in a listed table or else in the dataset."""
+    if table and (found := facts_of(table).get("parallel_lists")):
+        return found[0], found[1]
+    return ("text_list", "image_info") if isinstance(source, Mmc4Source) else USUAL_COLUMNS
+
+
+def _has_columns(table: FileInfo, columns: Sequence[str]) -> bool:
+    """Return whether a table has some columns, or is too damaged to tell."""
+    rows = first_rows(table)
+    return any(row.cells.keys() >= {*columns} or row.reason in ("not_parquet", "damaged") for row in rows)
+
+
+def _find_columns(table: FileInfo) -> FileInfo | None:
+    """Return a table with the names of its parallel lists among its facts, or None if it has none."""
+    found = find_parallel_columns([row.cells for row in islice(iter_table(table), _SAMPLE_ROWS)])
+    return with_facts(table, parallel_lists=list(found)) if found else None
+
+
+def _split_with_images(
+    source: PageTableSource, table: FileInfo, tree: Tree | None
+) -> Iterator[tuple[int, int, list[FileInfo]]]:
+    """Yield the start, the number of rows and the image files of each shard of a table.
+
+    The rows are only searched for paths if the source has image files, and the first rows name any.
+    """
+    column = _list_columns(source, table)[1]
+
+    def iter_paths() -> Iterator[tuple[TableRow, list[str]]]:
+        for row in iter_table(table, with_bytes=False):
+            images = as_media(row.cells.get(column))
+            yield row, [one for one in images if isinstance(one, str) and not is_url(one)]
+
+    sample = [path for _, own in islice(iter_paths(), FIRST_ROWS) for path in own] if tree else []
+    if not (tree and sample):
+        yield from ((start, count, []) for start, count in _split_table(table, source.shard_records))
+        return
+    finder = Finder(tree, table, sample, stays_below=False)
+    for part in in_parts(iter_paths(), source.shard_records, lambda one: one[0].start):
+        keys = defaultdict[FileInfo, set[str]](set)
+        for row, path in ((row, path) for row, own in part for path in own):
+            with suppress(PathError):
+                keys[finder.find(path)].add(format_path_key(row.place[len(tree.root) + 1 :], path))
+        yield part[0][0].start, len(part), [with_facts(one, paths=sorted(own)) for one, own in keys.items()]
 
 
 def _split_table(file: FileInfo, size: int) -> Iterator[tuple[int, int]]:
@@ -85,15 +142,20 @@ def _iter_drafts(source: PageTableSource, shard: Shard) -> Iterator[Draft]:
     table, count = shard.files[0], source.shard_records
     if parquet_files([table]):
         count = min(count, count_rows(table) - shard.start)
+    columns = _list_columns(source, table)
     for row in iter_table(table, shard.start, count):
         try:
-            yield Draft.refuse(row.place, row.reason, row.detail) if row.reason else _draft(source, row)
+            yield (
+                Draft.refuse(row.place, row.reason, row.detail)
+                if row.reason
+                else _draft(source, row, columns)
+            )
         except PageError as error:
             yield Draft.refuse(row.place, error.reason, error.detail)
 
 
-def _draft(source: PageTableSource, row: TableRow) -> Draft:
-    columns, page = _list_columns(source), DraftBuilder()
+def _draft(source: PageTableSource, row: TableRow, columns: tuple[str, str]) -> Draft:
+    page = DraftBuilder()
     texts, images = (parse_nested(row.cells.get(name)) for name in columns)
     if not isinstance(texts, list) or not isinstance(images, list):
         raise PageError("bad_page", "{!r} and {!r} must be lists".format(*columns))

@@ -7,12 +7,14 @@ from __future__ import annotations
 
 import posixpath
 from collections.abc import Sequence
+from itertools import islice
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files.storage import FileInfo
 from nextscale.jobs.ingest.sources.listings.listing import Listing
 from nextscale.jobs.ingest.sources.names import split
 from nextscale.jobs.ingest.sources.settings import WebDatasetSource
+from nextscale.jobs.ingest.sources.survey.contents import DOCUMENTS
 from nextscale.jobs.ingest.sources.survey.file_types import FileType, file_type
 from nextscale.jobs.ingest.sources.survey.recognise import Find, recognise
 from nextscale.jobs.ingest.sources.survey.setting import Setting, flow_yaml, set_option
@@ -103,6 +105,8 @@ def warning(setting: Setting, tree: Tree, uses: Uses, others: Sequence[Setting])
     if setting.kind == "folder" and (snapshot := hub_snapshot(setting.root.folder, tree)):
         below = snapshot.removeprefix(setting.root.folder)
         return f"this is Hugging Face's cache, which has every file twice. Add {below} to {setting.key}.uri"
+    if documents := _warn_about_documents(setting, uses):
+        return documents
     if find := _other_contents(setting, uses.read):
         name = setting.root.name(find.files[0].uri)
         return f"{name} holds {find.contents.holds}. {_fix_without_uri(find, setting)}"
@@ -115,6 +119,20 @@ def warning(setting: Setting, tree: Tree, uses: Uses, others: Sequence[Setting])
     total = len(tree.files) + len(tree.left_out)
     problem = f"{len(unused):,} of {total:,} files look like data but are not used, such as {example}"
     return f"{problem}. Found {find}. {_fix_without_uri(find, setting)}" if find else problem
+
+
+def _warn_about_documents(setting: Setting, uses: Uses) -> str | None:
+    """Return a warning if a source of single images takes its captions from interleaved documents."""
+    if setting.kind not in ("folder", "webdataset"):
+        return None
+    is_folder = setting.kind == "folder"
+    types = (FileType.PARQUET, FileType.JSON, FileType.CSV) if is_folder else (FileType.TAR,)
+    files = (file for file in (uses.companions if is_folder else uses.read) if file_type(file.uri) in types)
+    for find in recognise(setting.root.folder, islice(files, 1)):
+        if find.contents.holds == DOCUMENTS.holds:
+            name = setting.root.name(find.files[0].uri)
+            return f"{name} holds interleaved documents, not captions. {_fix_without_uri(find, setting)}"
+    return None
 
 
 def _other_contents(setting: Setting, files: Sequence[FileInfo]) -> Find | None:

@@ -107,7 +107,12 @@ def _collect(
     # A link to a file is listed as a folder too.
     empty = {f"{name}/": "no files to read" for name in _list_visible_folders(folder) - {*trees, *files}}
     members.sort(key=lambda pair: list(SOURCE_SPECS).index(pair[0].family))
-    return Collection(folder, members, dict(sorted((empty | denied | found.left_out).items())) | files)
+    left_out = dict(sorted((empty | denied | found.left_out).items())) | files
+    # The source of edits in two subfolders is the whole folder, so it may use other files too.
+    for uri in (uri for one, _ in members if one.proposal.folder == folder for uri in one.listed.used):
+        name, slash, _ = uri.removeprefix(f"{folder}/").partition("/")
+        left_out.pop(name + slash, None)
+    return Collection(folder, members, left_out)
 
 
 def _sample_members(found: Subfolders, families: Sequence[str]) -> list[tuple[Member, Preview]]:

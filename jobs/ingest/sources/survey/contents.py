@@ -14,9 +14,6 @@ from functools import lru_cache
 from itertools import islice
 from typing import Any
 
-import pyarrow as pa
-import pyarrow.parquet as pq
-
 from nextscale.infra.files import storage
 from nextscale.infra.files.git_lfs import is_pointer
 from nextscale.infra.files.storage import FileInfo
@@ -24,21 +21,32 @@ from nextscale.infra.outputs.document import Family
 from nextscale.jobs.ingest.sources import MAX_CAPTION_BYTES
 from nextscale.jobs.ingest.sources.files import why_damaged
 from nextscale.jobs.ingest.sources.layouts.tars import iter_headers, open_tar
-from nextscale.jobs.ingest.sources.mapped.cells import IMAGE_START, as_media, has_column
+from nextscale.jobs.ingest.sources.mapped.cells import IMAGE_START, as_media, has_column, is_url
+from nextscale.jobs.ingest.sources.names import PICTURES
 from nextscale.jobs.ingest.sources.readers.messages import MESSAGE_KEYS
 from nextscale.jobs.ingest.sources.settings import as_names
 from nextscale.jobs.ingest.sources.survey.file_types import MEDIA, FileType, file_type
+from nextscale.jobs.ingest.sources.survey.parquet_sample import sample_parquet
 from nextscale.jobs.ingest.sources.survey.presets import PRESETS, Reading
-from nextscale.jobs.ingest.sources.survey.roles import IMAGE_NAME, OTHER_BYTES, guess_readings, with_fetch
+from nextscale.jobs.ingest.sources.survey.roles import (
+    AUXILIARY,
+    IMAGE_NAME,
+    find_embedded_images,
+    guess_captioned,
+    guess_readings,
+    names_local_images,
+    with_fetch,
+)
 from nextscale.jobs.ingest.sources.tabular.columns import column_key, format_columns
 from nextscale.jobs.ingest.sources.tabular.list_columns import (
     Rows,
     columns_of,
     likeliest_captions,
     name_columns,
+    path_columns,
     texts_in,
 )
-from nextscale.jobs.ingest.sources.tabular.values import holds_pictures, is_list, plain
+from nextscale.jobs.ingest.sources.tabular.parallel_columns import USUAL_COLUMNS, find_parallel_columns
 from nextscale.jobs.ingest.sources.text_files.delimited import open_table
 from nextscale.jobs.ingest.sources.text_files.json_lines import is_zipped_json, iter_lines
 from nextscale.jobs.ingest.sources.text_files.lines import read_head
@@ -63,6 +71,8 @@ class Contents:
     """The other plausible ways to read the same files."""
     is_certain: bool = field(default=True, compare=False)
     """Whether the roles of the columns or folders are known, rather than guessed from their names."""
+    is_likely: bool = field(default=False, compare=False)
+    """Whether the content of the files speaks for this reading, so that choosing another gets a warning."""
 
 
 UNKNOWN = Contents("")
@@ -72,6 +82,11 @@ PAGES = Contents("their images", "web", "pages")
 URLS = Contents("URLs of images", "t2i", "urls")
 PATHS = Contents(
     "paths of images or videos", fix="Use a folder that also contains the files that they name, unpacked"
+)
+DOCUMENTS = Contents("interleaved documents", "web", "obelics")
+PACKED_DOCUMENTS = Contents(
+    "interleaved documents",
+    fix="Unpack them, and join their JSON files into one JSON Lines file beside the images",
 )
 DAMAGED = Contents("damage", fix="Download or copy them again")
 LONE_TEXTS = Contents(
@@ -186,7 +201,7 @@ def describes_media(file: FileInfo) -> bool:
 
 def _of_tar(uri: str) -> Contents:
     types: Counter[FileType] = Counter()
-    values: dict[str, Any] = {}
+    rows: list[dict[str, Any]] = []
     # A truncated tar is judged by the members before the cut.
     with suppress(tarfile.TarError), storage.open_input(uri) as stream, open_tar(stream, "r|") as tar:
         shown = (one for one in iter_headers(tar) if one.isreg() and not storage.is_leftover(one.name))
@@ -196,12 +211,17 @@ def _of_tar(uri: str) -> Contents:
                 return Contents("an imagefolder", fix="Unpack them, and use kind: folder")
             if header.offset_data + header.size > _TAR_BYTES:
                 break
-            if type_ is FileType.JSON and not values and (content := tar.extractfile(header)):
-                values = _json_object(content.read(MAX_CAPTION_BYTES))
+            if type_ is FileType.JSON and len(rows) < _ROWS and (content := tar.extractfile(header)):
+                rows += _parse_member(content.read(MAX_CAPTION_BYTES))
     if not types:
         return DAMAGED
+    if find_parallel_columns(rows):
+        return PACKED_DOCUMENTS
     if not types[FileType.IMAGE] and not types[FileType.VIDEO]:
-        return Contents("no images or videos at their start", fix="Unpack them first")
+        holds = _of_rows(FileType.JSON, rows).holds if rows else ""
+        holds = f"JSON files of {holds}" if holds else "no images or videos at their start"
+        return Contents(holds, fix="Unpack them first")
+    values = rows[0] if rows else {}
     if {"instruction", "reasoning"} <= values.keys():
         return Contents("reasoning for images", "thinking", "webdataset")
     keys = [] if types[FileType.TEXT] else likeliest_captions([values], ())
@@ -209,6 +229,13 @@ def _of_tar(uri: str) -> Contents:
     if 2 * types[FileType.VIDEO] >= types[FileType.IMAGE]:
         return Contents("videos", "video", "webdataset", columns)
     return Contents("images", "t2i", "webdataset", columns)
+
+
+def _parse_member(data: bytes) -> list[dict[str, Any]]:
+    """Return the rows in the start of a JSON member of a tar, which holds one object or one on each line."""
+    if whole := _json_object(data):
+        return [whole]
+    return list(filter(None, map(_json_object, data.splitlines()[:_ROWS])))
 
 
 def _of_zip(uri: str) -> Contents:
@@ -220,19 +247,7 @@ def _of_zip(uri: str) -> Contents:
 
 
 def _parquet_rows(uri: str) -> Rows:
-    """Read the first rows of a Parquet file. Binary columns are large, so their values are left empty."""
-    with storage.open_input(uri) as stream:
-        table = pq.ParquetFile(stream)
-        schema = table.schema_arrow
-        binary: dict[str, Any] = {one.name: b"" for one in schema if holds_pictures(one.type)}
-        binary |= {
-            one.name: [b""] for one in schema if is_list(one.type) and holds_pictures(one.type.value_type)
-        }
-        others = [name for name in schema.names if name not in binary]
-        batches = table.iter_batches(_ROWS, columns=others, use_threads=False)
-        batch = next(batches, None) or pa.table({})
-        rows = [dict(zip(others, map(plain, row), strict=False)) for row in zip(*batch.columns, strict=True)]
-    return [dict.fromkeys(schema.names) | row | binary for row in rows or [{}]]
+    return sample_parquet(uri, _ROWS)
 
 
 def _json_rows(uri: str) -> Rows:
@@ -257,10 +272,14 @@ def _of_rows(type_: FileType, rows: Rows, is_array: bool = False) -> Contents:
         "warc_filename" in one for one in _strings(rows, "general_metadata")
     ):
         return replace(_OBELICS, others=(replace(_OMNICORPUS, others=()),))
+    if type_ is not FileType.TEXT and (parallel := find_parallel_columns(rows)):
+        return _of_documents(type_, rows, parallel)
     keys = set(map(column_key, names))
     for columns, contents in _PUBLISHED.get(type_, {}).items():
         # The Parquet and JSON readers need the exact column names, so only CSV matches in any spelling.
         wanted = columns.split()
+        if "texts" in wanted and names_local_images(rows, "images"):  # These texts are captions.
+            continue
         if keys.issuperset(map(column_key, wanted)) if type_ is FileType.CSV else set(wanted) <= set(names):
             return contents
     if type_ is FileType.JSON and any(map(_answers_with_image, rows)):
@@ -277,6 +296,14 @@ def _of_rows(type_: FileType, rows: Rows, is_array: bool = False) -> Contents:
         return _of_readings(clear, rows)
     found = _CHATS if _are_chats(rows) else _of_other_rows(type_, rows)
     return replace(found, others=tuple(_of_readings([one], rows) for one in possible)) if possible else found
+
+
+def _of_documents(type_: FileType, rows: Rows, columns: tuple[str, str]) -> Contents:
+    """Describe a table whose `columns` are the parallel lists of its documents' texts and images."""
+    images = [one for row in rows for one in as_media(row.get(columns[1])) if one]
+    if type_ is FileType.PARQUET and columns == USUAL_COLUMNS and _most(list(map(is_url, images))):
+        return _OMNICORPUS
+    return replace(DOCUMENTS, names_files=any(isinstance(one, str) and not is_url(one) for one in images))
 
 
 def _is_mmc4(rows: Rows) -> bool:
@@ -310,11 +337,19 @@ def _is_llava(rows: Rows, readings: Sequence[Reading]) -> bool:
 def _of_other_rows(type_: FileType, rows: Rows) -> Contents:
     """Recognise a table of captioned images, paths, URLs or texts."""
     names = columns_of(rows)
-    binary = [name for name in names if isinstance(rows[0].get(name), bytes)]
-    images = [name for name in binary if IMAGE_NAME.search(name)]
-    if images := images or [name for name in binary if not OTHER_BYTES.search(name)]:
+    embedded = find_embedded_images(rows) if type_ is not FileType.TEXT else []
+    binary = [name for name in embedded if isinstance(rows[0].get(name), bytes)]
+    if images := [name for name in binary if IMAGE_NAME.search(name)] or binary:
         return _of_images(images, rows)
+    if images := [name for name in embedded if not AUXILIARY.search(name)]:
+        return replace(_of_readings(guess_captioned(rows, images), rows), names_files=False)
     found = _of_strings(type_, {name: texts for name in names if (texts := _strings(rows, name))})
+    # A folder source does not parse a list of paths that a CSV file stores as text, but `kind: table` does.
+    may_have_lists = type_ is FileType.CSV and found not in (PATHS, URLS) and not path_columns(rows, PICTURES)
+    if may_have_lists and (
+        readings := [one for one in guess_captioned(rows, []) if "caption" in one.columns]
+    ):
+        return _of_readings(readings, rows)
     if found is UNKNOWN and type_ in (FileType.PARQUET, FileType.CSV):
         return Contents(f"the columns {format_columns(names)}", fix=UNKNOWN_COLUMNS)
     return found

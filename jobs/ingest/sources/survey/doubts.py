@@ -43,11 +43,14 @@ def list_guesses(proposal: Proposal, setting: Setting) -> Iterator[str]:
         columns = source.columns.model_dump(exclude_none=True)
         before, swapped = _swap(as_names(source.columns.before), source.columns.after)
         option = set_option("columns", columns | {"before": swapped, "after": before})
-        yield _describe_direction("column", before, source.columns.after, option)
+        yield _describe_direction("column names alone", before, source.columns.after, option)
     if isinstance(source, PairsSource) and source.outputs == proposed.get("outputs"):
         before, swapped = _swap(as_names(source.inputs), source.outputs)
         option = f"{set_option('inputs', swapped)} {set_option('outputs', before)}"
-        yield _describe_direction("file" if is_pattern(before) else "folder", before, source.outputs, option)
+        basis = f"{'file' if is_pattern(before) else 'folder'} names alone"
+        if proposal.found.contents.is_likely:
+            basis = "the names and the places of the texts"
+        yield _describe_direction(basis, before, source.outputs, option)
     if isinstance(source, DialogueTableSource) and source.columns.choices:
         yield "an answer that is a number is taken to count the choices from 0; check that in the examples"
 
@@ -78,8 +81,8 @@ def _swap(inputs: Sequence[str], output: str) -> tuple[str, str | list[str]]:
     return inputs[0], [output, *inputs[1:]] if inputs[1:] else output
 
 
-def _describe_direction(kind: str, before: str, after: str, option: str) -> str:
+def _describe_direction(basis: str, before: str, after: str, option: str) -> str:
     return (
-        f"the direction of the edits comes from {kind} names alone: {before!r} is taken as the input, and "
+        f"the direction of the edits comes from {basis}: {before!r} is taken as the input, and "
         f"{after!r} as the result. To swap them: {option}"
     )

@@ -6,12 +6,14 @@ import posixpath
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
+from functools import cached_property
 from typing import Any
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files.storage import FileInfo
 from nextscale.jobs.ingest.sources.settings import Listed, Sources
 from nextscale.jobs.ingest.sources.survey.contents import IMAGES, PATHS, VIDEOS, describes_media
+from nextscale.jobs.ingest.sources.survey.coverage import Coverage, find_coverage, scan_proposal
 from nextscale.jobs.ingest.sources.survey.file_types import MEDIA, FileType, file_type
 from nextscale.jobs.ingest.sources.survey.folder_roles import (
     ImageRole,
@@ -24,7 +26,7 @@ from nextscale.jobs.ingest.sources.survey.pair_folders import find_pair_folders
 from nextscale.jobs.ingest.sources.survey.preview import Preview, preview
 from nextscale.jobs.ingest.sources.survey.proposal import Proposal, propose_for_tree
 from nextscale.jobs.ingest.sources.survey.recognise import FEW, Find, recognise
-from nextscale.jobs.ingest.sources.survey.scan import scan, tree_of
+from nextscale.jobs.ingest.sources.survey.scan import Scan
 from nextscale.jobs.ingest.sources.survey.setting import Setting
 from nextscale.jobs.ingest.sources.survey.tree import Tree
 
@@ -57,6 +59,16 @@ class Member:
         source = getattr(sources, self.family)
         assert isinstance(source, Listed)
         return Setting(self.family, source)
+
+    @cached_property
+    def listed(self) -> Scan:
+        """The listing that a run makes of the source. It raises a `UserError` if the source is unreadable."""
+        return scan_proposal(self.proposal, self.setting)
+
+    @property
+    def coverage(self) -> Coverage:
+        """The recognised files that the source reads besides `found`, and the files that it leaves out."""
+        return find_coverage(self.proposal, self.listed)
 
     @property
     def source(self) -> dict[str, Any]:
@@ -108,7 +120,7 @@ def recognise_members(folder: str, trees: dict[str, Tree], loose: list[FileInfo]
         result.members.remove(member)
         result.left_out[f"{member.name}/"] = "its images are named after the videos"
     result.has_index |= _has_index(folder, loose)
-    return _join_pair_folders(folder, result)
+    return _join_pair_folders(folder, trees, result)
 
 
 def sample_member(member: Member) -> Preview:
@@ -117,9 +129,8 @@ def sample_member(member: Member) -> Preview:
     Raises:
         UserError: the source cannot be read, or no sampled record is usable.
     """
-    setting, proposal = member.setting, member.proposal
-    listed = scan(setting, proposal.tree if setting.root.folder == proposal.folder else tree_of(setting))
-    seen = preview(setting, listed.shards)
+    setting = member.setting
+    seen = preview(setting, member.listed.shards)
     # Images and videos remain usable if only their captions have problems.
     if setting.kind != "folder" and sum(seen.problems.values()) >= seen.sampled:
         raise UserError(f"no sampled record is usable ({', '.join(seen.problems) or 'there is none'})")
@@ -160,16 +171,21 @@ def _has_index(folder: str, files: Sequence[FileInfo]) -> bool:
     return any(find.contents == PATHS or find.contents.names_files for find in recognise(folder, tables))
 
 
-def _join_pair_folders(folder: str, result: Subfolders) -> Subfolders:
+def _join_pair_folders(folder: str, trees: dict[str, Tree], result: Subfolders) -> Subfolders:
     """Replace the members that are the inputs and outputs of the same edits by one member for those edits."""
     albums = {one.name: one for one in result.members if one.role}
     pair = find_pair_folders(
         file.uri.removeprefix(f"{folder}/") for one in albums.values() for file in one.found.files
     )
-    names = [*pair.inputs, pair.outputs] if pair and pair.is_clear else []
+    names = [*pair.inputs, pair.outputs] if pair else []
     if not names or not albums.keys() >= set(names):
         return result
     files = [*result.loose, *(file for name in names for file in albums[name].proposal.tree.files)]
     proposal = propose_for_tree(folder, Tree(sorted(files, key=lambda file: file.uri), {}))
+    if proposal.family != "edit":
+        return result
+    # The source is the whole folder, so a run also finds the lists of instructions in other subfolders.
+    everything = [*result.loose, *(file for tree in trees.values() for file in tree.files)]
+    proposal = replace(proposal, tree=Tree(sorted(everything, key=lambda file: file.uri), {}))
     others = [one for one in result.members if one.name not in names]
     return replace(result, members=[Member("/, ".join(names), proposal), *others])

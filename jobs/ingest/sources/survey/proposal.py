@@ -23,6 +23,7 @@ from nextscale.jobs.ingest.sources.survey.contents import IMAGES, PAGES, PATHS, 
 from nextscale.jobs.ingest.sources.survey.file_types import MEDIA, FileType, file_type
 from nextscale.jobs.ingest.sources.survey.mapping_advice import advise_mapping
 from nextscale.jobs.ingest.sources.survey.page_folders import find_pages
+from nextscale.jobs.ingest.sources.survey.pair_evidence import weigh_pairs
 from nextscale.jobs.ingest.sources.survey.recognise import FEW, Find, recognise
 from nextscale.jobs.ingest.sources.survey.setting import SOURCES
 from nextscale.jobs.ingest.sources.survey.tree import Tree, hub_snapshot, list_tree
@@ -103,8 +104,9 @@ def _propose(
     if named and finds and (finds[0].contents == PATHS or finds[0].type in MEDIA):
         # Path lists, images and videos are read together with the files beside them.
         finds = recognise(folder, tree.files)
+    finds = [weigh_pairs(find, tree.files) for find in finds]
     found, readings = _choose(finds, family, kind)
-    if found is None and family and any(find.contents.kind == "table" for find in finds):
+    if found is None and family and any(find.contents.kind in ("table", "obelics") for find in finds):
         # The images or videos that a table names can also be read without the table.
         media = [file for file in tree.files if file_type(file.uri) in MEDIA]
         found, readings = _choose(

@@ -41,7 +41,6 @@ from nextscale.jobs.ingest.sources.survey.mapping_advice import advise_mapping
 from nextscale.jobs.ingest.sources.survey.members import Member, sample_member
 from nextscale.jobs.ingest.sources.survey.preview import Preview
 from nextscale.jobs.ingest.sources.survey.proposal import Proposal, propose
-from nextscale.jobs.ingest.sources.survey.scan import scan, tree_of
 from nextscale.jobs.ingest.sources.survey.setting import flow_yaml
 
 UNIFIED_FAMILIES = ("t2i", "edit", "subject", "video", "understanding", "text", *DEFAULT_WEIGHTS)
@@ -240,10 +239,7 @@ def _has_tiny_images(member: Member, seen: Preview) -> bool:
 
 def _measure_sides(member: Member) -> list[int]:
     """Return the shorter side of each decodable image in a sample that is spread over a dataset."""
-    setting, proposal, sides = member.setting, member.proposal, []
-    shards = scan(
-        setting, proposal.tree if setting.root.folder == proposal.folder else tree_of(setting)
-    ).shards
+    setting, shards, sides = member.setting, member.listed.shards, []
     for shard in shards[:: math.ceil(len(shards) / _MEASURED_SHARDS)]:
         records = read_located(cast(OneSource, setting.source), shard, _MAX_BYTES, None)
         for record in islice(records, _MEASURED_RECORDS):

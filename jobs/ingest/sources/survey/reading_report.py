@@ -20,6 +20,7 @@ from nextscale.jobs.ingest.sources.survey.reading import (
     group_members,
     is_guess,
 )
+from nextscale.jobs.ingest.sources.survey.setting import set_option
 
 _MAX_FILES = 5
 """The number of left-out files that are named for each reason."""
@@ -53,21 +54,30 @@ def describe_reading(uri: str, reading: Collection, own: Container[str], is_chos
         captions = " without captions" if member.family == "t2i" and not seen.captioned else ""
         use = "replaced by your --set" if member.family in own else describe_family(member.family)
         yield f"  {name}{member.found}{captions}, {use}"
-        if member.proposal.others:
-            yield f"    left out: {'; '.join(map(str, member.proposal.others))}"
+        if member.family not in own:
+            yield from (f"    {line}" for line in member.coverage.lines())
     if reading.left_out:
         yield "left out:"
         yield from format_left_out(reading.left_out)
     for member in (one for one, _ in reading.members if one.family not in own):
-        for guess in list_guesses(member.proposal, member.setting):
-            # These options are written for `inspect`, whose keys start inside the source.
-            sentence, marker, options = guess.rpartition(" To swap them: ")
-            yield f"guessed: {sentence or guess}"
-            if marker:
-                key = find_source_key(reading, member)
-                yield "  To swap them, add: " + re.sub("--set ('?)", rf"--set \1{key}.", options)
+        yield from describe_doubts(reading, member, is_chosen)
         if not is_chosen and is_guess(member):
             yield from _describe_guess(reading, member)
+
+
+def describe_doubts(reading: Collection, member: Member, is_chosen: bool = False) -> Iterator[str]:
+    """Yield lines on a dataset's guessed settings, and on its likely other readings unless `is_chosen`."""
+    for guess in list_guesses(member.proposal, member.setting):
+        # These options are written for `inspect`, whose keys start inside the source.
+        sentence, marker, options = guess.rpartition(" To swap them: ")
+        yield f"guessed: {sentence or guess}"
+        if marker:
+            key = find_source_key(reading, member)
+            yield "  To swap them, add: " + re.sub("--set ('?)", rf"--set \1{key}.", options)
+    name = f"{member.name}/" if member.name else "the folder"
+    for other in (one for one in member.proposal.alternatives if one.contents.is_likely and not is_chosen):
+        yield f"warning: {name} is read as {_name_family(member.family)}, but may hold {other.contents.holds}"
+        yield f"  To read them so: {set_option(f'sources.{other.contents.family}', other.settings)}"
 
 
 def _describe_guess(reading: Collection, member: Member) -> Iterator[str]:
@@ -92,7 +102,11 @@ def _describe_guess(reading: Collection, member: Member) -> Iterator[str]:
 
 def describe_family(family: str) -> str:
     """Return a phrase such as `read as photos (sources.t2i)`."""
-    return f"read as {_NOUNS.get(family) or SOURCE_SPECS[family].unit} (sources.{family})"
+    return f"read as {_name_family(family)} (sources.{family})"
+
+
+def _name_family(family: str) -> str:
+    return _NOUNS.get(family) or SOURCE_SPECS[family].unit
 
 
 def describe_recipe(name: str) -> str:

@@ -12,13 +12,14 @@ from nextscale.jobs.ingest.sources.mapped.cells import (
     Media,
     as_media,
     cell,
+    embeds_image,
     holds_image,
     holds_spans,
     is_url,
     parse_nested,
 )
 from nextscale.jobs.ingest.sources.mapped.turns import is_exchange, is_message, parse_dialogue
-from nextscale.jobs.ingest.sources.names import VIDEOS
+from nextscale.jobs.ingest.sources.names import PICTURES, VIDEOS
 from nextscale.jobs.ingest.sources.settings import Names, as_names
 from nextscale.jobs.ingest.sources.survey.presets import Reading
 from nextscale.jobs.ingest.sources.tabular.columns import column_key
@@ -61,14 +62,49 @@ def guess_readings(rows: Rows) -> tuple[list[Reading], list[Reading]]:
         The readings that the column names or values clearly suggest, best first, and the readings that are
         only possible. A table without a clear reading is probably one of captioned images, URLs or texts.
     """
-    images = [name for name in columns_of(rows) if _holds_images(rows, name) and not AUXILIARY.search(name)]
     # Beside embedded images, a column of paths or URLs only says where the images came from.
-    images = [name for name in images if _mostly(_is_bytes, rows, name)] or images
+    images = [name for name in find_embedded_images(rows) if not AUXILIARY.search(name)]
+    images = images or _find_addresses(rows)
     if dialogue := _guess_dialogue(rows, images):
         return [dialogue, *_as_captioned(rows, images[:1])], []
     if len(images) > 1:
         return _guess_edits(rows, images)
     return _guess_videos(rows)
+
+
+def find_embedded_images(rows: Rows) -> list[str]:
+    """Return the columns that hold the content of images, as bytes or in base64, alone or in lists.
+
+    The first bytes of the values decide. A column's name decides if its values were too large to sample, or
+    if no column has a known format. Beside paths or URLs, such a name must be as plain as `image`.
+    """
+    binary = [name for name in columns_of(rows) if _mostly(_is_bytes, rows, name)]
+    named = [name for name in binary if IMAGE_NAME.search(name) or not OTHER_BYTES.search(name)]
+    unread = [name for name in named if all(row.get(name) in (b"", [b""]) for row in rows)]
+    filled = [{name: value for name, value in row.items() if value != b""} for row in rows]
+    found = [name for name in columns_of(rows) if name in unread or _mostly(embeds_image, filled, name)]
+    if found or not _find_addresses(rows):
+        return found or named
+    return [name for name in named if IMAGE_NAME.fullmatch(column_key(name).removesuffix("bytes"))]
+
+
+def guess_captioned(rows: Rows, images: Sequence[str]) -> list[Reading]:
+    """Return the readings of a table as captioned images: by each of `images`, and then by its paths."""
+    rows = [{name: parse_nested(value) for name, value in row.items()} for row in rows]
+    paths = likeliest_paths([name for name in path_columns(rows, PICTURES) if not AUXILIARY.search(name)])
+    captions = likeliest_captions(rows, [*images, *paths])
+    caption: dict[str, Names] = {"caption": captions[0]} if captions else {}
+    return [
+        Reading(
+            f"images {'in' if name in images else 'named by'} {name!r}", "t2i", {"image": name, **caption}
+        )
+        for name in (*images, *paths[:1])
+    ]
+
+
+def names_local_images(rows: Rows, name: str) -> bool:
+    """Return whether a column holds images or their paths, rather than URLs."""
+    return _mostly(lambda value: holds_image(value) and not any(map(is_url, as_media(value))), rows, name)
 
 
 def with_fetch(reading: Reading, rows: Rows) -> Reading:
@@ -186,9 +222,14 @@ def _as_captioned(rows: Rows, images: Sequence[str]) -> Iterator[Reading]:
         yield Reading("captioned images", "t2i", {"image": image, "caption": captions[0]})
 
 
-def _holds_images(rows: Rows, name: str) -> bool:
+def _find_addresses(rows: Rows) -> list[str]:
+    """Return the columns with the paths or URLs of images, except masks and previews."""
+    return [name for name in columns_of(rows) if _holds_addresses(rows, name) and not AUXILIARY.search(name)]
+
+
+def _holds_addresses(rows: Rows, name: str) -> bool:
     if _mostly(_is_bytes, rows, name):
-        return bool(IMAGE_NAME.search(name) or not OTHER_BYTES.search(name))
+        return False
     # The URL of an image need not have an extension.
     is_named = re.search("(?i)im(age|g)|photo", name) is not None
     return _mostly(
@@ -197,7 +238,7 @@ def _holds_images(rows: Rows, name: str) -> bool:
 
 
 def _is_bytes(value: Any) -> bool:
-    return isinstance(value[0] if isinstance(value, list) else value, bytes)
+    return any(isinstance(one, bytes) for one in (value if isinstance(value, list) else [value]))
 
 
 def _is_dialogue(value: Any) -> bool:

@@ -6,6 +6,7 @@ import os
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, fields
+from functools import cached_property
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import SOURCE_SPECS
@@ -45,6 +46,12 @@ class Scan:
     summary: Summary
     splits: Mapping[str, str]
     """The use of each of the dataset's splits, by name; see `infra.outputs.splits`."""
+    uses: Uses
+
+    @cached_property
+    def used(self) -> frozenset[str]:
+        """The locations of the files that give records or describe them."""
+        return self.uses.list_used()
 
 
 def tree_of(setting: Setting, home: str | None = None) -> Tree:
@@ -100,9 +107,8 @@ def scan(setting: Setting, tree: Tree, others: Sequence[Setting] = ()) -> Scan:
     limits = describe_reached_limits(root.folder, tree.files, not setting.has_file_records)
     notes = map(root.names_in, [*listing.notes, *limits])
     warnings = ". ".join(filter(None, [listing.warning, warning(setting, tree, uses, others)]))
-    return Scan(
-        list(listing), entries, summarise(root.part, entries, notes, warnings or None), listing.splits
-    )
+    summary = summarise(root.part, entries, notes, warnings or None)
+    return Scan(list(listing), entries, summary, listing.splits, uses)
 
 
 def _warn_about_earlier_listing(setting: Setting, tree: Tree, listing: Listing) -> None:

@@ -25,6 +25,7 @@ class Uses:
 
     Attributes:
         read: the files that a shard holds, whole or in part.
+        companions: the files that are used although no shard holds them.
     """
 
     def __init__(self, setting: Setting, tree: Tree, listing: Listing) -> None:
@@ -36,6 +37,7 @@ class Uses:
         lists = {uri for uri in holders & listing.companions if file_type(uri) is not FileType.ZIP}
         self._held = held | (holders - lists)
         self.read = [file for file in tree.files if file.uri in self._held]
+        self.companions = [file for file in tree.files if file.uri in listing.companions]
         self._ignored = [f for f in tree.files if f.uri not in self._held and f.uri not in listing.companions]
         names = {split(file.uri)[0] for file in self._ignored}
         self._shared = {name for file in self.read if names and (name := split(file.uri)[0]) in names}
@@ -50,6 +52,17 @@ class Uses:
             else:
                 yield InventoryEntry(file.uri, "ignored", self._reason(file.uri))
         yield from (InventoryEntry(uri, "ignored", reason) for uri, reason in self._tree.left_out.items())
+
+    def list_used(self) -> frozenset[str]:
+        """Return the locations of the files that give records or describe them.
+
+        A folder source also holds files of other types, but only to reject them. These files are not used.
+        """
+        is_folder = self._setting.kind == "folder"
+        foreign = {file.uri for file in self._list_foreign()}
+        # A zip file that is read in place is a companion.
+        foreign |= {file.uri for file in self.read if is_folder and file_type(file.uri) is FileType.ZIP}
+        return frozenset(file.uri for file in self.read if file.uri not in foreign) | self._listing.companions
 
     def unused_data(self) -> list[FileInfo]:
         """Return the files that look like data but are not used.
@@ -70,11 +83,7 @@ class Uses:
         if self._setting.kind == "table" and len(images) <= FEW:
             has_paths = any(file_type(file.uri) in MEDIA for file in self.read)
             described.update([] if has_paths else images)
-        fitting = (self._setting.medium, FileType.TEXT, FileType.ZIP, *_NO_DATA)
-        foreign = [
-            file for file in records if file_type(file.uri) not in fitting and split(file.uri)[1] != "json"
-        ]
-        return foreign + [
+        return self._list_foreign() + [
             one for one in alone if file_type(one.uri) not in _NO_DATA and one.uri not in described
         ]
 
@@ -82,6 +91,12 @@ class Uses:
         """Return the broken links that are named like data, as from an incomplete download or git-annex."""
         broken = (uri for uri, reason in self._tree.left_out.items() if reason == BROKEN_LINK)
         return [uri for uri in broken if file_type(uri) not in _NO_DATA]
+
+    def _list_foreign(self) -> list[FileInfo]:
+        """Return the files that a folder source holds although their type shows that they are no records."""
+        records = self.read if self._setting.kind == "folder" else []
+        fitting = (self._setting.medium, FileType.TEXT, FileType.ZIP, *_NO_DATA)
+        return [one for one in records if file_type(one.uri) not in fitting and split(one.uri)[1] != "json"]
 
     def _reason(self, uri: str) -> str:
         type_ = file_type(uri)
