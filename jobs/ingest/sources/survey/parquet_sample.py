@@ -56,7 +56,7 @@ def _find_placeholder(footer: pq.FileMetaData, column: str) -> bytes | None:
     chunks = [group.column(number) for number in range(group.num_columns)]
     own = [one for one in chunks if f"{one.path_in_schema}.".startswith(f"{column}.")]
     # A struct of `bytes` and `path` is an image by its type, even if it has only the path.
-    if any(one.path_in_schema == f"{column}.bytes" for one in own):
+    if any(one.path_in_schema.removeprefix(column).endswith(".bytes") for one in own):
         return b""
     if (size := sum(one.total_uncompressed_size for one in own)) <= _MAX_COLUMN_BYTES:
         return None
@@ -64,7 +64,7 @@ def _find_placeholder(footer: pq.FileMetaData, column: str) -> bytes | None:
 
 
 def _cut(value: Any) -> Any:
-    """Shorten the bytes in a cell. A null cell and an image struct give `b""`, and lists keep their nulls."""
+    """Shorten the bytes in a cell. A null cell gives `b""`, but a list keeps its nulls."""
     if isinstance(value, list):
         return [None if one is None else _cut(one) for one in value]
     return value[:_HEAD_BYTES] if isinstance(value, bytes) else b""

@@ -153,7 +153,8 @@ def _inspect_record(record: AnyRecord | Link, root: Root, decode: bool) -> _Samp
     if not reason and isinstance(record, DialogueRecord):
         reason, detail = validate_turns(record.turns, len(record.images))
     if isinstance(record, PageLinks):
-        about = format_count(len(record.urls), "URL")
+        is_local = record.has_local_images and not record.urls
+        about = "no image to download" if is_local else format_count(len(record.urls), "URL")
     elif isinstance(record, PageRecord):  # An image that does not decode is no problem for its page.
         about = format_count(len(images), "image")
         images = list(islice(filter(_is_illustration, images), _PAGE_IMAGES)) if decode else []
