@@ -100,13 +100,17 @@ def answer_with_chatter(seen):
         return name_colour(seen)
     mark = hashlib.sha256(b"".join(seen.pictures) + seen.text.encode()).hexdigest()
     text = f"A square {mark[:4]} moves past {mark[4:8]} and {mark[8:12]}."
+    form = seen.text.rpartition("\n\n")[2].lower()
+    kind = seen.answer or (
+        "Thought" if "reasoning" in form else "QuestionAnswer" if "question" in form else ""
+    )
     return {
         "EditVerdict": {"reason": text, "score": 9, "follows": True},
         "SubjectVerdict": {"shared": True, "kind": "object", "subject": "the vase<|im_end|>"},
         "QuestionAnswer": {"question": "What moves here?", "answer": text + "<|im_end|>"},
         "Thought": {"instruction": "Draw what moves.<|im_end|>", "reasoning": f"{text} So that is drawn."},
         "EditTask": {"task": "other"},
-    }.get(seen.answer, text + CHATTER)
+    }.get(kind, text + CHATTER)
 
 
 @pytest.mark.usefixtures("ray_session")
@@ -128,7 +132,7 @@ def test_the_texts_of_every_family_are_checked(in_process, overrides, tmp_path):
             "curation.understanding": {"knowledge": 0.5, "rewritten": 0.5, "inverted": 0, "text_rich": None},
             "curation.thinking": {"share": 1},
         }
-        selected = [word for asset in sorted(changed) for word in ("--select", asset)]
+        selected = ["--select", ",".join(sorted(changed))]
         done = in_process("run", "--recipe", "unified-scratch", *selected, *as_options(overrides))
     assert done.returncode == 0, done.stderr
     outputs = read_outputs(in_process)

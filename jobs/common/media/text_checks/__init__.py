@@ -30,7 +30,7 @@ def check_text(text: str, by_model: bool = False, purpose: Purpose = "descriptio
     """
     reason = doubt = None
     for step in (remove_markup, check_form, remove_talk, cut_loops, cut_other_script):
-        if found := step(text, by_model, purpose):
+        if text and (found := step(text, by_model, purpose)):
             if not found.text:
                 return CheckedText(None, found.reason)
             text, reason, doubt = found.text, reason or found.reason, doubt or found.doubt
