@@ -20,7 +20,7 @@ _PURPOSES: dict[str, Purpose] = {"t2i": "description", "video": "description", "
 
 @dataclass
 class TextCounts:
-    """The number of all texts, and of faulty ones by outcome (`rejected`, `cleaned`, `doubted`) and reason."""
+    """The number of all texts, and of faulty ones by outcome (rejected, cleaned, doubted) and reason."""
 
     total: int = 0
     faults: Counter[tuple[str, str]] = field(default_factory=Counter)

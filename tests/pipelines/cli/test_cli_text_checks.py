@@ -118,6 +118,8 @@ def test_the_texts_of_every_family_are_checked(in_process, overrides, tmp_path):
     write_captions(tmp_path, {0: REFUSAL})
     (tmp_path / "edits/target/0.txt").write_text(ERROR)
     (tmp_path / "edits/target/1.txt").write_text("Turn <img><|image_1|></img> black and white.")
+    for photo in (tmp_path / "subjects").glob("*/*.png"):
+        photo.with_suffix(".txt").write_text(f"A {photo.parent.name} on a table." + CHATTER)
     (table,) = (tmp_path / "dialogues").glob("*.json*")
     dialogues = [json.loads(line) for line in table.read_text().splitlines()]
     for dialogue, text in zip(dialogues, (ERROR, "A garden.<|im_end|>"), strict=False):
