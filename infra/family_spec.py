@@ -75,6 +75,8 @@ class TextSpec:
     """Which of a document's texts its catalogue row has. The other texts are read from the tars."""
     is_single: bool = False
     """Whether every document has exactly one text."""
+    purposes: tuple[Literal["description", "instruction", "reply"], ...] = ("instruction",)
+    """What a document's texts are for, in order, for the text checks. The last holds for the rest."""
     required_columns: tuple[str, ...] = ()
     """The catalogue columns with the texts that a rejected record needs in order to be restored."""
 

@@ -23,7 +23,7 @@ sources:
     drop_shards: 256
 
 curation:
-  check_texts: true     # cleans texts, and rejects refusals and error messages; see docs/reference/texts.md
+  check_texts: true     # cleans texts, and rejects refusals and error messages; see docs/reference/text-checks.md
   t2i:
     filters:            # you chose these images, so only broken ones are rejected
       min_side: 32

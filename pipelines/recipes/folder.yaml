@@ -33,7 +33,7 @@ sources:
   subject: t2i          # searches each folder of the t2i images for pairs that show the same subject
 
 curation:
-  check_texts: true     # cleans texts, and rejects refusals and error messages; see docs/reference/texts.md
+  check_texts: true     # cleans texts, and rejects refusals and error messages; see docs/reference/text-checks.md
   t2i:
     filters:
       max_bytes: 50_000_000      # both limits are checked before decoding,

@@ -30,7 +30,7 @@ sources:
     shard_records: 512
 
 curation:
-  check_texts: true     # cleans texts, and rejects refusals and error messages; see docs/reference/texts.md
+  check_texts: true     # cleans texts, and rejects refusals and error messages; see docs/reference/text-checks.md
   t2i:
     filters: {min_side: 128}
 

@@ -28,7 +28,7 @@ sources:
     uri: ./tars
 
 curation:
-  check_texts: true     # cleans texts, and rejects refusals and error messages; see docs/reference/texts.md
+  check_texts: true     # cleans texts, and rejects refusals and error messages; see docs/reference/text-checks.md
   t2i:
     filters: {min_side: 256}
     scores:             # safety filters; see docs/reference/safety.md

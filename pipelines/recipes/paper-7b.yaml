@@ -62,7 +62,7 @@ expected:
   text: {count: 8e8, kilobytes: 4, megapixels: 0, text_tokens: 900}
 
 curation:
-  check_texts: true     # cleans texts, and rejects refusals and error messages; see docs/reference/texts.md
+  check_texts: true     # cleans texts, and rejects refusals and error messages; see docs/reference/text-checks.md
   redact: {}                          # ours: e-mail addresses and phone numbers are removed from all texts
   understanding:                      # ours: the default fractions of rewritten captions and knowledge questions, and OCR
     scores: &safety                   # ours: docs/reference/safety.md

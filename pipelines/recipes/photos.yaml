@@ -17,7 +17,7 @@ sources:
   t2i: {kind: folder, uri: ./pictures, shard_records: 64, drop_shards: 256}
 
 curation:
-  check_texts: true     # cleans texts, and rejects refusals and error messages; see docs/reference/texts.md
+  check_texts: true     # cleans texts, and rejects refusals and error messages; see docs/reference/text-checks.md
   t2i:
     filters: {min_side: 64, max_border: 1, max_frame: 1}   # a clear sky is no border
     altered_copies: across_drops   # rejects mirrored, cropped and framed copies; null keeps them

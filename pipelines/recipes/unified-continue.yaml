@@ -14,7 +14,7 @@ inference: {reduced_decoding: true}   # decodes large JPEGs at a reduced size
 sources: {}
 
 curation:
-  check_texts: true     # cleans texts, and rejects refusals and error messages; see docs/reference/texts.md
+  check_texts: true     # cleans texts, and rejects refusals and error messages; see docs/reference/text-checks.md
   t2i:
     filters: {min_side: 64, max_border: 1, max_frame: 1}   # a clear sky is no border
     altered_copies: across_drops

@@ -178,7 +178,12 @@ def _step(recipe: Recipe, asset: JobAsset) -> Step:
     if asset.group == "tokens" or asset.corrects:
         return Step(key=asset.key, description=asset.description, filters=[], settings={})
     settings: Any = asset.settings(recipe, None)
-    filters, told = list[Filter](), public_settings(settings, {**asset.thresholds, **_SHOWN_ELSEWHERE})
+    # The cards of a home from before the text checks must keep their fingerprints.
+    unused = {} if recipe.curation.check_texts else {"check_texts": True}
+    filters, told = (
+        list[Filter](),
+        public_settings(settings, {**asset.thresholds, **_SHOWN_ELSEWHERE, **unused}),
+    )
     if asset.group == "packing":
         told = {
             key: text for key, text in public_settings(settings.packing).items() if key in _SHOWN_PACKING_KEYS

@@ -108,7 +108,7 @@ class Curation(Section):
     default is `{}` if that source is set."""
     check_texts: bool = Field(default=False, exclude_if=not_)
     """Whether to clean captions, instructions and answers, and to reject refusals, error messages and other
-    faults (docs/reference/texts.md). The shipped recipes for your own data turn it on."""
+    faults (docs/reference/text-checks.md). The shipped recipes for your data turn it on."""
     redact: Redaction | None = Field(default=None, exclude_if=is_none)
     """Redacts e-mail addresses and phone numbers (PII) in all families' documents; null: no redaction."""
     blur_faces: FaceBlur | None = Field(default=None, exclude_if=is_none)

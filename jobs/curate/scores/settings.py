@@ -28,6 +28,7 @@ CAPTIONER = "t2i/described"
 _PREFIX = "score_"
 
 _COMMON = (
+    "text_change text_doubt text_before "
     "sample_id source status reason detail stage shard unit subset part bytes sha256 truth metadata row kept "
     "caption caption_problem group parent parents duplicate_of offset licence hosts blurred_faces "
     "language overlaps"

@@ -24,7 +24,9 @@ SPEC = FamilySpec(
     min_side_settings={"thinking/triplets": "curation.thinking.filters.min_side"},
     noun="triplet",
     target="reasoned_image",
-    texts=TextSpec(in_catalogue="all", required_columns=("instruction", "reasoning")),
+    texts=TextSpec(
+        purposes=("instruction", "reply"), in_catalogue="all", required_columns=("instruction", "reasoning")
+    ),
     generated_by="curation.thinking.share",
     written_stage="thinking/written",
     joins_finetuning=False,

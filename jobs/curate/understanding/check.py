@@ -53,7 +53,7 @@ def run(spec: JobSpec[CheckDialoguesSettings], report: Reporter) -> Manifest:
     measures = Measures(
         DialogueRecord,
         lambda shard: read_dialogues(settings.source, shard, settings.max_bytes),
-        lambda record, shard: _row(record, shard, settings),
+        lambda record, shard: _row(record, shard, settings.max_pixels, settings.check_texts),
         SCHEMA,
         hidden=(PIXEL_HASH.name, EMBEDDED_IMAGES.name),
         optional=(PIXEL_HASH, EMBEDDED_IMAGES, *(FIELDS if settings.check_texts else ())),
@@ -62,7 +62,7 @@ def run(spec: JobSpec[CheckDialoguesSettings], report: Reporter) -> Manifest:
     return commit(spec, files, count_rows(catalogue), {})
 
 
-def _row(record: DialogueRecord, shard: Shard, settings: CheckDialoguesSettings) -> dict[str, Any]:
+def _row(record: DialogueRecord, shard: Shard, max_pixels: int, check_texts: bool = False) -> dict[str, Any]:
     subset = "/".join(filter(None, (shard.part, record.subset)))
     row: dict[str, Any] = {"source": record.source, "shard": shard.name, "subset": subset}
     row["sample_id"] = record_id(record)
@@ -71,12 +71,12 @@ def _row(record: DialogueRecord, shard: Shard, settings: CheckDialoguesSettings)
         reason, detail = validate_turns(record.turns, len(record.images))
     if reason is None:
         try:
-            row["pictures"] = [_picture(image, settings.max_pixels) for image in record.images]
+            row["pictures"] = [_picture(image, max_pixels) for image in record.images]
         except DecodeError as error:
             reason, detail = error.reason, error.detail
     if reason is not None:
         return row | {"reason": reason, "detail": detail}
-    check_turns(record, findings := Findings(settings.check_texts))
+    check_turns(record, findings := Findings(check_texts))
     row |= {name: value for name, value in findings.as_row().items() if name != "status"}
     return row | {
         PIXEL_HASH.name: "".join(one.pop(PIXEL_HASH.name) for one in row["pictures"]) or None,

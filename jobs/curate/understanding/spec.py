@@ -1,6 +1,6 @@
 """Declare the facts that shared code needs about the family `understanding`."""
 
-from nextscale.infra.family_spec import FamilySpec, SourceSpec
+from nextscale.infra.family_spec import FamilySpec, SourceSpec, TextSpec
 
 SPEC = FamilySpec(
     name="understanding",
@@ -29,4 +29,5 @@ SPEC = FamilySpec(
     hub_task="image-text-to-text",
     default_weight=None,
     reserved_names="pictures turns characters opening task question answer small long",
+    texts=TextSpec(purposes=("reply",)),
 )

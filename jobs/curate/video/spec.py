@@ -24,7 +24,7 @@ SPEC = FamilySpec(
     min_side_settings={"video/filtered": "curation.video.filters.min_side"},
     layout="clip",
     noun="clip",
-    texts=TextSpec(cleaning="one_line", in_catalogue="first"),
+    texts=TextSpec(purposes=("description",), cleaning="one_line", in_catalogue="first"),
     is_held_out_by_group=True,
     stage_units={"video/imported": "videos"},
     command_label="next frame",

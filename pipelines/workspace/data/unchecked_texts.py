@@ -7,15 +7,10 @@ from collections.abc import Iterator
 from dataclasses import dataclass, field
 
 from nextscale.assets.checks import DOCUMENTS, Published
+from nextscale.infra.families import SPECS
 from nextscale.infra.system.terminal_text import printable
-from nextscale.jobs.common.media.text_checks import check_text
-from nextscale.jobs.common.media.text_checks.results import REASONS, Purpose
-from nextscale.jobs.common.vlm.answer_monitor import excerpt
 from nextscale.jobs.curate.texts.settings import CheckingTexts
 from nextscale.pipelines.workspace.home import Workspace
-
-_PURPOSES: dict[str, Purpose] = {"t2i": "description", "video": "description", "understanding": "reply"}
-"""The purpose of a family's texts, if they are not instructions."""
 
 
 @dataclass
@@ -28,6 +23,8 @@ class TextCounts:
 
     def describe(self) -> Iterator[str]:
         """Yield a line with the totals, and a line with an example for each outcome and reason."""
+        from nextscale.jobs.common.media.text_checks.results import REASONS
+
         yield f"the text checks find {self.faults.total():,} of {self.total:,} curated texts"
         for (outcome, reason), number in self.faults.most_common():
             example = self.examples[outcome, reason]
@@ -47,6 +44,9 @@ def count_faulty_texts(workspace: Workspace) -> TextCounts:
 
     A document does not say who wrote its texts, so all get the lenient rules for a user's texts.
     """
+    from nextscale.jobs.common.media.text_checks import check_text
+    from nextscale.jobs.common.vlm.answer_monitor import excerpt
+
     counts = TextCounts()
     for place in workspace.places():
         settings = place.asset.settings(workspace.recipe, place.partition)
@@ -54,9 +54,10 @@ def count_faulty_texts(workspace: Workspace) -> TextCounts:
             continue
         for *_, document in Published(place.folder, place.manifest, {}, settings).documents():
             for number, segment in enumerate(one for one in document["segments"] if one["kind"] == "text"):
-                is_reasoning = document["family"] == "thinking" and number > 0
-                purpose = "reply" if is_reasoning else _PURPOSES.get(document["family"], "instruction")
-                text, reason, doubt = check_text(segment["text"], purpose=purpose)
+                purposes = SPECS[document["family"]].texts.purposes
+                text, reason, doubt = check_text(
+                    segment["text"], purpose=purposes[min(number, len(purposes) - 1)]
+                )
                 counts.total += 1
                 if found := reason or doubt:
                     key = ("rejected" if text is None else "cleaned" if reason else "doubted", found)

@@ -19,6 +19,7 @@ S = "stages.finetune."
 def begin_before_layers(home, *settings):
     """Store `finetune` as a release did that had neither layers nor a fit for it."""
     earlier = ["format=2", "inference.reduced_decoding=null", "stages.finetune.readings=null"]
+    earlier.append("curation.check_texts=false")
     recipe = begin(str(home), "finetune", [*earlier, "stages.finetune.steps=250", *settings]).recipe
     (home / "recipes/layers.json").unlink()
     return recipe

@@ -21,7 +21,7 @@ _MAX_LISTS = 16
 
 def find_parallel_columns(rows: Rows) -> tuple[str, str] | None:
     """Return the columns of texts and of images if a table's first rows are documents, or else None."""
-    lists = {}
+    lists: dict[str, list[list[Any]]] = {}
     for name in sorted(columns_of(rows), key=lambda name: name not in USUAL_COLUMNS):
         values = [parse_nested(row.get(name)) for row in rows]
         if len(lists) < _MAX_LISTS and any(isinstance(value, list) and value for value in values):

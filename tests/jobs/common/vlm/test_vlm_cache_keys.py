@@ -1,6 +1,7 @@
 """Answers that a release has paid for stay where it put them. If a key changes, every user pays again.
 
-The keys were computed by release 0.1.1; those of the prompts that 0.1.0 had are the same in both.
+The keys were computed by release 0.1.1, or when the prompt was added. Those of the prompts that
+0.1.0 had are the same in both releases.
 """
 
 from __future__ import annotations
@@ -50,6 +51,7 @@ KEYS = [
         answers.PictureScore,
         "eb8053297bd1482d8f3193244ff085fd6049c0d5164493ce8e1869f8b7ee53f7",
     ),
+    ("sight_test", answers.Caption, "807d88b10822f8f9b31e80721ef11c0f2fb37c4f7fc42a99e185f3883ea317b8"),
     ("thinking", answers.Thought, "e5d5bd63d1ccc1752fababb064a90a47bd37df90c8ffecbe187f4e3226f8f949"),
     ("transition", answers.Transition, "858df7454b8e86721e0b8dabab520320edf5212a19068ae935d7a29413eeb50d"),
     ("canvas_contents", answers.Contents, "fff9e99b4a026c30db9a60d481868f424f45d2c6f15b9a40888d7a64b062eeaf"),

@@ -40,6 +40,7 @@ ANSWERS: dict[str, tuple[type[Answer], set[str]]] = {
     "rewrite_caption": (Caption, {"caption"}),
     "subject_match": (SubjectVerdict, set()),
     "thinking": (Thought, {"caption"}),
+    "sight_test": (Caption, set()),
     "transition": (Transition, {"seconds"}),
 }
 

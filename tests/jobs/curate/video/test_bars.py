@@ -115,7 +115,7 @@ def test_a_home_that_began_with_the_recipe_folder_of_an_earlier_release_keeps_it
     Path(home, "recipes/layers.json").unlink()
     stored = yaml.safe_load(Path(home, CURRENT).read_text()) | {"format": 2}
     del stored["curation"]["t2i"]["altered_copies"], stored["inference"]["fast_kernels"]
-    del stored["inference"]["reduced_decoding"]
+    del stored["inference"]["reduced_decoding"], stored["curation"]["check_texts"]
     stored["curation"]["subject"]["pairs_per_picture"] = 3
     stored["curation"]["video"] = VideoCuration().model_dump(mode="json", exclude={"crop_bars"})
     stored["curation"]["video"]["filters"]["max_looks_rank"] = 0.9
