@@ -105,7 +105,8 @@ DEFAULTS_OF_FORMAT_3 = (
 STORED_SIZES = re.compile(r"tokens\.views\.count|\.packing\.(max_packs|compact)")
 FOLLOWS_READINGS = re.compile(rf"\.readings\.|{STORED_SIZES.pattern}")
 
-NEW_SINCE_0_6 = {"inference.reduced_decoding", "curation.check_texts"}
+NEW_SINCE_0_7 = {"curation.check_texts"}
+NEW_SINCE_0_6 = {"inference.reduced_decoding", *NEW_SINCE_0_7}
 
 BASE_ON_A_GPU = "curation evaluation levels model reinforcement stages tokenizer.pretrained"
 CHANGED_SINCE_0_6 = {
@@ -185,7 +186,8 @@ def test_a_command_gives_the_recorded_recipe(recorded, tmp_path, name):
     }
     assert read_values(recipe).get("inference.precision", "auto") == "auto"
     # In a new home, `folder`, `photos` and `paper-7b` also reject mirrored, cropped and framed copies.
-    assert sections - (set() if case["before"] else {"curation.t2i.altered_copies"}) == set(corrected)
+    new = {"curation.t2i.altered_copies", *NEW_SINCE_0_7}
+    assert sections - (set() if case["before"] else new) == set(corrected)
 
 
 @pytest.mark.parametrize("name", CASES)
@@ -239,7 +241,8 @@ def test_a_command_gives_the_recipe_of_0_7_the_first_time_and_again(recorded, tm
         home = restore(case[state], tmp_path / case["home"])
         changed_keys = differing_keys(execute(last, home), case["recipe"])
         # A new home stores only the views and packs that its stages read.
-        assert [key for key in changed_keys if case[state] or not STORED_SIZES.search(key)] == []
+        new = {key for key in changed_keys if STORED_SIZES.search(key)} | NEW_SINCE_0_7
+        assert [key for key in changed_keys if case[state] or key not in new] == []
         shutil.rmtree(home)
 
 

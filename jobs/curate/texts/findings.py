@@ -21,7 +21,7 @@ FIELDS = tuple(pa.field(name, pa.string()) for name in (CHANGE, DOUBT, EXCERPT))
 REJECTED = "text_"
 """The prefix that turns a key of `REASONS` into the reason of a rejected record."""
 
-_EXCERPT_LENGTH = 300
+EXCERPT_LENGTH = 300
 
 
 @dataclass
@@ -65,7 +65,7 @@ class Findings:
     def note(self, text: str, change: str | None = None, doubt: str | None = None) -> None:
         """Record a change of a text or a doubt about it, unless the record already has one."""
         self.change, self.doubt = self.change or change, self.doubt or doubt
-        self.before = self.before or text[:_EXCERPT_LENGTH]
+        self.before = self.before or text[:EXCERPT_LENGTH]
 
     def as_row(self) -> dict[str, str]:
         """Return the catalogue columns of the findings: those of a rejection, or else those of `FIELDS`."""

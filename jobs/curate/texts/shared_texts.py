@@ -5,12 +5,16 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Mapping
 
+import pyarrow as pa
+
 from nextscale.jobs.common.media.words import fold, words
+from nextscale.jobs.curate.catalogue import set_column
+from nextscale.jobs.curate.texts.findings import DOUBT, EXCERPT, EXCERPT_LENGTH
 
 SHARED, ALIKE = "shared", "alike"
 
 DOUBTS = {
-    SHARED: "the same long text as many other images",
+    SHARED: "the same long text as many other images or videos",
     ALIKE: "nearly the same answer as most other images, as if the model did not see them",
 }
 """The doubts that come from comparing texts, with a description of each."""
@@ -27,6 +31,19 @@ def find_shared(texts: Mapping[int, str]) -> list[int]:
     counts = Counter(texts.values())
     shared = {text for text, n in counts.items() if n >= _MIN_IMAGES and len(words(text)) >= _MIN_WORDS}
     return [key for key, text in texts.items() if text in shared]
+
+
+def doubt_shared_captions(clips: pa.Table) -> pa.Table:
+    """Add a doubt to the kept clips whose caption many videos share. The clips of one video count once."""
+    rows = clips.select(["status", "sha256", "caption", DOUBT, EXCERPT]).to_pylist()
+    kept = [row for row in rows if row["status"] == "kept" and row["caption"]]
+    captions = [caption for _, caption in {(row["sha256"], row["caption"]) for row in kept}]
+    shared = {captions[number] for number in find_shared(dict(enumerate(captions)))}
+    for row in (row for row in kept if row["caption"] in shared and not row[DOUBT]):
+        row[DOUBT], row[EXCERPT] = SHARED, row[EXCERPT] or row["caption"][:EXCERPT_LENGTH]
+    for name in (DOUBT, EXCERPT):
+        clips = set_column(clips, name, [row[name] for row in rows], pa.string())
+    return clips
 
 
 def are_alike(answers: list[str]) -> bool:

@@ -47,6 +47,7 @@ from nextscale.jobs.curate.originals import Row, ShardRows, list_unread, plan_un
 from nextscale.jobs.curate.redaction.apply import redact_documents
 from nextscale.jobs.curate.sharing import commit_documents
 from nextscale.jobs.curate.texts.findings import Findings, extend_schema
+from nextscale.jobs.curate.texts.shared_texts import doubt_shared_captions
 from nextscale.jobs.curate.video.clips import open_video
 from nextscale.jobs.curate.video.documents import Still, drop_useless_texts, interleave, questions
 from nextscale.jobs.curate.video.originals import CROP, FRAME_SIZE, UNAVAILABLE, read_again, rows_of
@@ -94,6 +95,8 @@ def run(spec: JobSpec[InterleaveSettings], report: Reporter) -> Manifest:
     assert outcomes["source"].equals(clips["source"]), "some clips have no outcome"
     for field in extend_schema(OUTCOMES, spec.settings.check_texts and len(outcomes) > 0):
         clips = set_column(clips, field.name, outcomes[field.name].to_pylist(), field.type)
+    if spec.settings.check_texts and spec.settings.vlm.kind == "source" and len(clips):
+        clips = doubt_shared_captions(clips)
     own = in_order(clips)
     catalogue = merge([with_stage(own, spec.asset), rejected_before(folder)])
     files.insert(0, output.publish_table(CATALOGUE, catalogue))

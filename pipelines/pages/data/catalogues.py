@@ -32,7 +32,18 @@ from nextscale.pipelines.pages.common.snapshot import Made
 from nextscale.pipelines.pages.data.joined_catalogue import join_catalogues
 from nextscale.pipelines.workspace.data.document_texts import read_document_texts
 
-FACETS = ("status", "reason", "topic", "subtopic", "task", "subset", "class", "correction")
+FACETS = (
+    "status",
+    "reason",
+    "topic",
+    "subtopic",
+    "task",
+    "subset",
+    "class",
+    "correction",
+    "text_change",
+    "text_doubt",
+)
 """The catalogue columns with few distinct values, by which users can filter a search."""
 
 TEXTS = ("text", "caption", "instruction", "reasoning", "question", "answer", "opening")
