@@ -60,11 +60,11 @@ def _print_comparison(found: Comparison) -> None:
 
     seeds, console = len(found.seeds), make_console()
     kind = "model" if found.of_models else "variant"
-    table = start_table((kind,), ("finished",), ("differs in",))
+    table = start_table((kind,), ("finished",), (*["steps"] * found.of_models, "differs in"))
     for name, one in found.variants.items():
         changes = "\n".join(escape(printable(line)) for line in one.described)
         finished = ("yes" if one.finished else "no") if found.of_models else f"{len(one.finished)} of {seeds}"
-        table.add_row(escape(name), finished, changes)
+        table.add_row(escape(name), finished, *[escape(one.described_steps)] * found.of_models, changes)
     console.print(table)
     for asset, metrics in groupby(found.metrics, key=lambda metric: metric.asset):
         table = start_table((escape(asset), kind), ("value" if found.of_models else "mean",), ("difference",))

@@ -20,10 +20,11 @@ MODEL_INPUTS = (
     "jobs/curate/subject/documents.py",
     "jobs/curate/understanding/tasks.py",
     "jobs/sample_data/scenes/",
+    "jobs/common/media/text_checks/",
     "jobs/common/vlm/prompts/",
     "model/make_text_tokenizer.py",
 )
-"""Prompts and training texts: other words would change what models learn and answer."""
+"""Prompts, training texts and the words that check them: other words would change what models learn and answer."""
 
 STORED = {
     "assets/execution/metadata.py": ("current pictures", "picture: "),

@@ -28,6 +28,7 @@ from tests.unified_inputs import (
 from nextscale import load
 from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.jobs.common.media.tensors import to_tensor
+from nextscale.jobs.train.family_losses import read_family_curves
 from nextscale.pipelines.cli.main import main
 from nextscale.pipelines.pages.app import create_app, open_site
 from nextscale.pipelines.workspace.recipes.drafting import begin
@@ -71,7 +72,8 @@ def whole(inputs, ray_session):
         return {name: f"A square moves past stone {sum(seen.pictures[-1])}."}
 
     with VlmServer(answer) as server:
-        own = {"vlm": server.settings(fill_captions=True).model_dump(), "stages.pretrain_small.workers": 1}
+        vlm = server.settings(fill_captions=True, test_sight=False)
+        own = {"vlm": vlm.model_dump(), "stages.pretrain_small.workers": 1}
         own |= {
             "curation.t2i.captions.max_asked": 3,
             "curation.video.max_asked": 1,
@@ -116,6 +118,24 @@ def test_every_family_has_a_loss_a_sheet_and_scores_beside_copying(whole):
         assert ("similarity_of_copy" in own) == (family in ("edit", "subject", "video"))
     assert families["edit"]["shuffled_inputs"] != families["edit"]["own_inputs"]
     assert "\nGRPO, on 4 fresh seeds: " in done.stdout
+
+
+def test_a_comparison_has_each_familys_loss_and_the_steps_of_all_stages(whole):
+    home = whole[0]
+    models = [f"{stage}/{next((home / 'checkpoints').glob(f'**/{stage}/*')).name[:8]}" for stage in STAGES]
+    found = json.loads(call(home, "compare", "--json", *models).stdout)
+    small, large = found["variants"]
+    assert found["variants"][large]["steps"] == [[stage, 6] for stage in STAGES]
+    (training,) = (home / "checkpoints").glob("**/pretrain_large/*")
+    curves = read_family_curves(str(training))
+    assert set(curves) == {*FOLDERS, "understanding"}
+    for family, curve in curves.items():
+        row = found["metrics"]["training"][f"held-out loss of {family}"]
+        assert row[large]["mean"] == curve[6]
+        # The stages have different levels, so their losses must not be subtracted.
+        assert small not in row or row[large]["difference"] is None
+    printed = " ".join(call(home, "compare", *models).stdout.split())
+    assert "12 (pretrain_small 6," in printed
 
 
 def test_the_tokenized_copy_is_the_input_after_encoding_and_decoding(whole, details):

@@ -138,6 +138,14 @@ class Variant:
     """The seeds for which every asset is finished."""
     models: dict[int, str]
     """The name of the last finished model for each seed, in the form that `--model` accepts."""
+    steps: list[tuple[str, int]] = field(default_factory=list)
+    """For a stored model: the stage and the steps of each training that led to it, earliest first."""
+
+    @property
+    def described_steps(self) -> str:
+        """The steps of the whole chain of trainings, such as `180 (pretrain 150, sft 30)`."""
+        parts = ", ".join(f"{stage} {steps:,}" for stage, steps in self.steps)
+        return f"{sum(steps for _, steps in self.steps):,}" + (f" ({parts})" if self.steps[1:] else "")
 
     @property
     def described(self) -> list[str]:
@@ -234,7 +242,8 @@ def compare(workspace: Workspace, models: Sequence[str] = (), *, with_curves: bo
     results, variants, samples = _Results(titles[0], with_curves), {}, {}
     for title, model in zip(titles, found, strict=True):
         changes = _compare_settings(found[0], model)
-        variants[title] = Variant(changes, [0] if model.place.manifest or model.step else [], {0: model.name})
+        finished = [0] if model.place.manifest or model.step else []
+        variants[title] = Variant(changes, finished, {0: model.name}, _count_steps(model))
         results.add(title, 0, "training", model.place, model.recipe, max(model.step, default=None))
         for name in dict.fromkeys(("fixed_prompts", "metrics", "rewards", *model.recipe.benchmarks)):
             if place := model.evaluated(name):
@@ -283,7 +292,21 @@ def _compare_settings(first: StoredModel, other: StoredModel) -> dict[str, tuple
         section, stage = [*key.split("."), ""][:2]
         if {"stages": stage, "reinforcement": RL}.get(section) in (None, *shared):
             found[key] = values
+    # A recipe has 0 steps if the length follows from the data, so show the steps that were trained.
+    lengths = [dict(_count_steps(model)) for model in (first, other)]
+    for stage in (stage for stage in shared if f"stages.{stage}.steps" in found):
+        old, new = found[key := f"stages.{stage}.steps"]
+        found[key] = old or lengths[0][stage], new or lengths[1][stage]
     return found
+
+
+def _count_steps(model: StoredModel) -> list[tuple[str, int]]:
+    """Return the stage and the number of steps of each training that led to a model, earliest first."""
+    return [(one.stage, max(one.step, default=0) or _count_done_steps(one)) for one in model.trainings()]
+
+
+def _count_done_steps(model: StoredModel) -> int:
+    return model.length if model.place.manifest else max(model.steps, default=0)
 
 
 def _list_own_stages(model: StoredModel) -> set[str]:

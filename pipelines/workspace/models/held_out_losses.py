@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING
 
 from nextscale.assets.home.history.removed_packs import is_removed
 from nextscale.infra.outputs.manifest import find_manifest
+from nextscale.pipelines.workspace.models.run_metrics import FAMILY_CURVES
 from nextscale.pipelines.workspace.models.series import HELD_OUT_LOSS, read_series
 from nextscale.pipelines.workspace.models.stored_model import StoredModel
 
@@ -39,7 +40,7 @@ def compare_held_out(first: StoredModel, second: StoredModel) -> HeldOutComparis
     """Find out whether two models' held-out losses are comparable, and else compute some that are."""
     from nextscale.jobs.train.document_losses import read_document_losses
 
-    models, every = (first, second), tuple(_RATIOS)
+    models, every = (first, second), (*_RATIOS, *FAMILY_CURVES.values())
     steps = [step for model in models if (step := _find_measured_step(model))]
     if len(steps) < 2:
         return HeldOutComparison()
@@ -53,7 +54,11 @@ def compare_held_out(first: StoredModel, second: StoredModel) -> HeldOutComparis
     weighs_alike = _get_reweighting(first) == _get_reweighting(second)
     if (first.packs and first.packs == second.packs) or _have_same_documents(first, one, second, other):
         reason = "weight the scales differently, so only their image and text losses are comparable"
-        return HeldOutComparison() if weighs_alike else HeldOutComparison((_TOTAL,), reason)
+        return (
+            HeldOutComparison()
+            if weighs_alike
+            else HeldOutComparison((_TOTAL, *FAMILY_CURVES.values()), reason)
+        )
     if one is None or other is None:
         unknown = (first if one is None else second).title
         return HeldOutComparison(

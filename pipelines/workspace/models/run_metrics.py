@@ -9,8 +9,9 @@ from fnmatch import fnmatchcase
 from typing import Any
 
 from nextscale.assets.home.locate import Place
+from nextscale.infra.families import FAMILIES
 from nextscale.infra.files import storage
-from nextscale.pipelines.workspace.models.series import Series, read_series
+from nextscale.pipelines.workspace.models.series import FAMILY_LOSS, Series, read_series
 
 Curve = dict[int, float]
 """A training curve: the value of one metric at each step."""
@@ -23,6 +24,9 @@ _CURVES = {
     "text": "text loss",
     "loss": "loss",
 }
+
+FAMILY_CURVES = {FAMILY_LOSS + family: f"held-out loss of {family}" for family in FAMILIES}
+"""The titles of the families' held-out losses, by metric."""
 
 _OF_TOKENIZER = {
     "psnr": "PSNR",
@@ -42,8 +46,10 @@ def curves_of(place: Place, step: int | None = None) -> dict[str, Series]:
     if rewards := read_series(place.folder, ["reward/*"], step):
         # The policy loss stays near 0, whatever the model learns.
         return {name.replace("/", ": ", 1): series for name, series in rewards.items()}
-    found = read_series(place.folder, list(_CURVES), step)
-    return {title: found[name] for name, title in _CURVES.items() if name in found}
+    found = read_series(place.folder, [*_CURVES, *FAMILY_CURVES], step)
+    # The loss of an only family would repeat the total.
+    titles = _CURVES | (FAMILY_CURVES if len(found.keys() & FAMILY_CURVES.keys()) > 1 else {})
+    return {title: found[name] for name, title in titles.items() if name in found}
 
 
 def scores_of(place: Place, benchmarks: Mapping[str, Any]) -> dict[str, float]:
