@@ -20,6 +20,7 @@ _JOB_DESCRIPTIONS = {
     "find_faces": "Detect faces in the images of one drop.",
     "train_semantic_encoder": "Train the small semantic image encoder.",
     "train_tokenizer": "Train and evaluate the image tokenizer.",
+    "finish_tokenizer_training": "Train the image tokenizer's remaining phases, and evaluate it.",
     "import_tokenizer": "Copy the pretrained image tokenizer into the home.",
     "evaluate_tokenizer": "Measure how well the pretrained image tokenizer reconstructs the curated images.",
     "generate_replay": "Generate replay samples from the base model, to limit catastrophic forgetting.",

@@ -8,28 +8,39 @@ drops, the curation is split at that point into two Dagster jobs.
 from __future__ import annotations
 
 import re
-from collections import defaultdict
 from collections.abc import Sequence
 
 from nextscale.assets.job_asset import JobAsset
+
+_CONTINUATIONS = {
+    "select_and_caption_t2i": {"t2i/selected", "t2i/captioned"},
+    "pair_subject_images": {"subject/candidates"},
+    "audit_edits": {"edit/audited"},
+    "mix_edits": {"edit/mixed"},
+    "finish_tokenizer_training": {"tokenizer/joint"},
+}
+"""The names for the later parts of a split Dagster job, each with the assets that such a part must build.
+
+No name starts with `train_`, `pack_` or `benchmark_`, because a training stage's job could have that name.
+"""
 
 
 def grouped(assets: Sequence[JobAsset]) -> dict[str, list[JobAsset]]:
     """Group assets by the name of their Dagster job, with the jobs and their assets in dependency order.
 
-    A Dagster job that must wait halfway for another job continues as `<name>_2`. The jobs of the training
-    stages come last. They are never split, because no other asset is built from their packs.
+    A Dagster job that must wait halfway for another job is split, and each later part is named after its
+    work, such as `audit_edits`. The jobs of the training stages come last. They are never split, because no
+    other asset is built from their packs.
     """
     stages = [asset for asset in assets if stage_of(asset)]
     assets = [asset for asset in assets if not stage_of(asset)]
     parts = _count_job_switches(assets)
-    seen: dict[str, set[int]] = defaultdict(set)
-    found: dict[str, list[JobAsset]] = {}
+    by_part: dict[tuple[str, int], list[JobAsset]] = {}
     for asset in sorted(assets, key=lambda asset: parts[asset.key]):
-        kind = _kind(asset)
-        seen[kind].add(parts[asset.key])
-        number = len(seen[kind])
-        found.setdefault(kind if number == 1 else f"{kind}_{number}", []).append(asset)
+        by_part.setdefault((base_job_name(asset), parts[asset.key]), []).append(asset)
+    found: dict[str, list[JobAsset]] = {}
+    for (name, _), members in by_part.items():
+        found[_name_continuation(name, members) if name in found else name] = members
     for asset in stages:
         verb = "benchmark" if asset.group == "benchmarks" else "train"
         found.setdefault(re.sub(r"\W", "_", f"{verb}_{stage_of(asset)}", flags=re.ASCII), []).append(asset)
@@ -51,12 +62,19 @@ def stage_of(asset: JobAsset) -> str | None:
     return asset.key.split("/")[1] if is_of_stage else None
 
 
+def _name_continuation(base_name: str, assets: Sequence[JobAsset]) -> str:
+    """Name a later part of a split Dagster job after its work, or else after its first asset."""
+    keys = {asset.key for asset in assets}
+    by_first_asset = re.sub(r"\W", "_", f"{base_name}_from_{assets[0].key}", flags=re.ASCII)
+    return next((name for name, needed in _CONTINUATIONS.items() if needed <= keys), by_first_asset)
+
+
 def _count_job_switches(assets: Sequence[JobAsset]) -> dict[str, int]:
     """Return, by asset key, how often the Dagster job changes along a dependency path to the asset.
 
     Jobs are compared by their base name, such as `curate_t2i`. The path with the most changes counts.
     """
-    kinds = {asset.key: _kind(asset) for asset in assets}
+    kinds = {asset.key: base_job_name(asset) for asset in assets}
     parts: dict[str, int] = {}
     for asset in assets:
         made = [key for key in asset.inputs if key in parts]
@@ -64,8 +82,11 @@ def _count_job_switches(assets: Sequence[JobAsset]) -> dict[str, int]:
     return parts
 
 
-def _kind(asset: JobAsset) -> str:
-    """Return the base name of the Dagster job that builds an asset, such as `curate_t2i`."""
+def base_job_name(asset: JobAsset) -> str:
+    """Return the base name of the Dagster job that builds an asset, such as `curate_t2i`.
+
+    All parts of a split job have the same base name. The asset must not belong to a training stage.
+    """
     if asset.group.startswith("curation"):
         return f"curate_{asset.family}" if asset.partitioning == "drop" else "mix_curated"
     if asset.group == "tokens":

@@ -245,7 +245,7 @@ def test_no_training_is_asked_for(made: Made, folder: Project, instance: dg.Dags
 @pytest.mark.parametrize(
     ("topics", "jobs"),
     [
-        ("caption", ["train_semantic_encoder", "train_tokenizer", "train_tokenizer_2"]),
+        ("caption", ["train_semantic_encoder", "train_tokenizer", "finish_tokenizer_training"]),
         ("picture", ["train_semantic_encoder", "train_tokenizer"]),
     ],
 )

@@ -2,12 +2,17 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+from pathlib import Path
+
 import pytest
 
 from nextscale.assets.graph import job_assets
+from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.planner.grouping import grouped
 from nextscale.jobs.common.recipe import Recipe
+from nextscale.pipelines.jobs import asset_jobs
 from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
 
 RECIPES = {
@@ -50,8 +55,8 @@ def test_every_asset_is_in_one_job_that_nothing_interrupts(name: str) -> None:
 def test_a_job_over_what_waits_for_others_is_seen() -> None:
     assets = graph(load_recipe(DEMO_RECIPE))
     jobs = {job: [asset.key for asset in found] for job, found in grouped(list(assets.values())).items()}
-    joined = {**jobs, "curate_edit": [*jobs["curate_edit"], *jobs.pop("curate_edit_2")]}
-    del joined["curate_edit_2"]
+    joined = {**jobs, "curate_edit": [*jobs["curate_edit"], *jobs.pop("audit_edits")]}
+    del joined["audit_edits"]
     assert "curate_edit" in interrupted(joined, assets)
 
 
@@ -63,3 +68,29 @@ def test_jobs_come_in_an_order_in_which_they_can_be_run() -> None:
         keys = {asset.key for asset in assets}
         assert {key for asset in assets for key in asset.inputs} <= made | keys | raw
         made |= keys
+
+
+def test_a_numbered_job_is_only_the_deprecated_name_of_a_job_that_says_what_it_does(tmp_path: Path) -> None:
+    project = Project(load_recipe(DEMO_RECIPE, RECIPES["captions say the topic"]), str(tmp_path))
+    jobs = {job.name: job for job in asset_jobs(project)}
+    renamed = {
+        "curate_t2i_2": "select_and_caption_t2i",
+        "curate_subject_2": "pair_subject_images",
+        "curate_edit_2": "audit_edits",
+        "mix_curated_2": "mix_edits",
+        "train_tokenizer_2": "finish_tokenizer_training",
+    }
+    numbered = [name for name in jobs if name.endswith(("_2", "_3"))]
+    assert "curate_edit_2" in numbered
+    for old in numbered:
+        assert str(jobs[old].description).startswith(f"{old} is deprecated: use {renamed[old]},")
+        assert jobs[old].selection == jobs[renamed[old]].selection
+        assert jobs[old].hooks
+
+
+def test_a_later_part_with_unknown_work_is_named_after_its_first_asset() -> None:
+    assets = [
+        replace(asset, key="edit/reviewed") if asset.key == "edit/audited" else asset
+        for asset in job_assets(load_recipe(DEMO_RECIPE))
+    ]
+    assert "curate_edit_from_edit_reviewed" in grouped(assets)
