@@ -27,6 +27,12 @@ from nextscale.pipelines.workspace.models.stored_model import StoredModel
 _PACKS_SHOWN = 5
 _READS_SHOWN = 6
 
+_HELD_OUT_TEXTS = {
+    "held_out": "held out for validation",
+    "near_held_out": "set aside, because one of its inputs is held out",
+}
+"""The text for each reason of packing that keeps a sound document out of training, to protect validation."""
+
 
 @dataclass(frozen=True)
 class Entry:
@@ -130,16 +136,17 @@ def _build_packs_box(folder: str, packed: Sequence[tuple[str, Packed]], is_curre
     shown = ", ".join(map(str, numbers[:_PACKS_SHOWN])) + ", …" * (len(numbers) > _PACKS_SHOWN)
     reasons = Counter(one.reason or one.status for _, one in packed if one.status != "kept")
     entries = [Entry(f"pack {shown}", state="kept")] * bool(numbers)
-    entries += [
-        Entry(reason, state="rejected", detail=f"({n} documents)" * (n > 1)) for reason, n in reasons.items()
-    ]
+    for reason, n in reasons.items():
+        state = "held-out" if reason in _HELD_OUT_TEXTS else "rejected"
+        entries.append(Entry(_HELD_OUT_TEXTS.get(reason, reason), None, state, f"({n} documents)" * (n > 1)))
+    is_held_out = any(reason in _HELD_OUT_TEXTS for reason in reasons)
     entries += [Entry("from an earlier run")] * (not is_current)
     key, inputs = packed[0][1].asset, {family for family, _ in packed}
     return Box(
         folder,
         key,
         link(f"/assets/{key}") if is_current else None,
-        "" if numbers else "rejected",
+        "" if numbers else "held-out" if is_held_out else "rejected",
         entries,
         inputs,
     )

@@ -79,6 +79,11 @@ def training(
         metrics=_metrics(home),
         rewards=_rewards(home),
         steps=list(steps),
+        stale_samples=[
+            name
+            for name in dict.fromkeys(name for name, _ in steps)
+            if home.stages[f"evaluation/{name}/fixed_prompts"].is_superseded
+        ],
         strips=longest_first[(page - 1) * PAGE :][:PAGE],
         page=page,
         pages=-(-len(strips) // PAGE),

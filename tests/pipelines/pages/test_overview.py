@@ -1,15 +1,24 @@
 """The overview's images and its search, and the agreement of the web UI with the terminal."""
 
+import re
+import shutil
+
 import pyarrow as pa
-from tests.pipelines.pages.test_pages import FILTERED, addresses
+import pytest
+from markupsafe import escape
+from tests.pipelines.pages.test_pages import FILTERED, addresses, visit
 from tests.pipelines.pages.test_pages import built as built
 from tests.pipelines.pages.test_pages import visitor as visitor
+from tests.releases.old_homes import RELEASES, OldProject
 
 from nextscale.infra.files import storage
-from nextscale.infra.outputs.manifest import table_bytes
+from nextscale.infra.outputs.manifest import read_table, table_bytes
 from nextscale.jobs.train.so_far import METRICS
 from nextscale.pipelines.api.result_lines import describe_training
+from nextscale.pipelines.workspace.models.current import make_current
 from nextscale.pipelines.workspace.models.ranking import read_losses
+from nextscale.pipelines.workspace.models.resolve import find_stored
+from nextscale.pipelines.workspace.recipes.drafting import begin
 
 
 def test_every_family_shows_records(visitor):
@@ -39,3 +48,34 @@ def test_the_terminal_prints_the_loss_that_the_tables_show(tmp_path):
 def test_a_threshold_that_another_tab_has_saved_is_kept(visitor):
     answer = visitor.post(FILTERED, data={"min_side": "70", "was_min_side": "3"})
     assert "min_side: was changed to" in answer.text
+
+
+def test_a_held_out_record_has_no_failure_mark(visitor):
+    packs = visitor.site.home.look().stage("packs/first").output(None)
+    uris = [storage.join(packs.folder, path) for path in packs.rows if "catalogue" in path]
+    rows = [row for uri in uris for row in read_table(uri, ["sample_id", "reason"]).to_pylist()]
+    sample = next(row["sample_id"] for row in rows if row["reason"] == "held_out")
+    way = visitor.read(f"/way/{sample:016x}")
+    (box,) = (one for one in way.split("<div ") if f'data-key="{escape(packs.folder)}"' in one)
+    assert re.findall(r'class="(.*?)"', box) == ["box held-out", "held-out"]
+    assert "held out for validation" in box
+
+
+@pytest.mark.parametrize("setting", ["evaluation.samples_per_prompt=3", "stages.pretrain.learning_rate=0.1"])
+def test_stale_samples_are_shown_and_called_stale(setting, tmp_path, tmp_path_factory, monkeypatch, capfd):
+    home = OldProject(RELEASES[-1], tmp_path, tmp_path_factory, monkeypatch, capfd).home
+    for folder in home.glob("checkpoints/*/*/samples"):  # Only the evaluation's samples remain.
+        shutil.rmtree(folder)
+    with visit(home) as visitor:
+        make_current(find_stored(None, str(home), None))
+        assert "stale" not in visitor.read("/overview/samples")
+        begin(str(home), None, [setting])
+        page = visitor.read("/overview/samples")
+        assert "These samples are stale" in page
+        assert visitor.get(addresses(page, attribute="src")[0]).headers["content-type"] == "image/png"
+        assert "The samples of pretrain are stale" in visitor.read("/training")
+        (manifest,) = home.glob("evals/pretrain/fixed_prompts/*/manifest.parquet")
+        shutil.rmtree(manifest.with_name("data"))  # An interrupted evaluation has no samples to show.
+        manifest.unlink()
+        visitor.site.home.distrust()
+        assert not addresses(visitor.read("/overview/samples"), attribute="src")
