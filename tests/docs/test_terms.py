@@ -24,7 +24,7 @@ MODEL_INPUTS = (
     "jobs/common/vlm/prompts/",
     "model/make_text_tokenizer.py",
 )
-"""Prompts, training texts and the words that check them: other words would change what models learn and answer."""
+"""Prompts, training texts and their checks: other words would change what models learn and answer."""
 
 STORED = {
     "assets/execution/metadata.py": ("current pictures", "picture: "),
