@@ -378,7 +378,7 @@ def test_a_plan_for_a_card_has_the_size_and_steps_of_a_run_on_that_card(in_proce
 def test_a_gpu_is_planned_to_encode_each_photo_again_only_in_a_bucket(tmp_path):
     save_autoencoder(tmp_path / "vae")
     settings = [f"tokenizer.autoencoder={tmp_path / 'vae'}", "expected.t2i.count=5000", "metrics=null"]
-    settings += ["curation.t2i.main_subject=null"]
+    settings += ["curation.t2i.main_subject=null", "share_images=true"]  # The bucket is then never read.
     recipe = draft_with_fit(str(tmp_path / "home"), "photos", settings, has_gpu=True).recipe
 
     def count_second_encodings(home):

@@ -43,6 +43,7 @@ def steps(
         "vlm": SourceText(),
         "words": WORDS,
         "scores": {},
+        "check_texts": False,
         "redact": None,
         "blur_faces": None,
     } | changes
