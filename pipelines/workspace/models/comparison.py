@@ -287,7 +287,9 @@ def _list_evaluated_data(model: StoredModel) -> object:
 def _compare_settings(first: StoredModel, other: StoredModel) -> dict[str, tuple[Any, Any]]:
     """Return the differences between two models' recipes, without the stages that did not train both."""
     shared = _list_own_stages(first) & _list_own_stages(other)
-    found = {} if first.stage == other.stage else {"stage": (first.stage, other.stage)}
+    found: dict[str, tuple[Any, Any]] = {}
+    if first.stage != other.stage:
+        found["stage"] = first.stage, other.stage
     for key, values in differences(first.recipe, other.recipe).items():
         section, stage = [*key.split("."), ""][:2]
         if {"stages": stage, "reinforcement": RL}.get(section) in (None, *shared):

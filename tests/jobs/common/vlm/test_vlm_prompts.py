@@ -60,7 +60,9 @@ def test_a_prompt_takes_its_values_and_asks_for_its_form_without_an_example(name
     if len(answer.model_fields) > 1:
         places = [request.text.lower().rindex(f'"{field}') for field in answer.model_fields]
         assert places == sorted(places)
-    assert prepare(request.question, Asked(model="m", short_prompts=True)).name != request.name
+    short = prepare(request.question, Asked(model="m", short_prompts=True))
+    # The sight test has one wording, so that its cached answers can be removed whatever the settings are.
+    assert (short.name == request.name) == (name == "sight_test")
     for placeholder in placeholders:
         with pytest.raises(UserError, match=f"prompt {name}.md: no value for {{{placeholder}}}"):
             fill_prompt(name, {}, {})
