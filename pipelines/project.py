@@ -19,6 +19,8 @@ from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.includes import parse_recipe
 
 if TYPE_CHECKING:
+    from nextscale.assets.job_asset import JobAsset
+    from nextscale.assets.partitions import Drops
     from nextscale.pipelines.workspace.home import Workspace
 
 DEMO_RECIPE = str(Path(__file__).parent / "recipes" / "demo.yaml")
@@ -47,7 +49,7 @@ def project_from_environment() -> Project:
     """Load the project whose home and recipe are named by NEXTSCALE_HOME and NEXTSCALE_RECIPE."""
     path, recipe = os.environ.get(RECIPE_VARIABLE, ""), load_recipe()
     if _is_stored(path):
-        return Project(recipe, resolve_home(), change_stages=_change_stages)
+        return Project(recipe, resolve_home(), change_stages=_change_stages, start_training=_start_training)
     if recipe.fit is None:
         return Project(recipe, resolve_home())
     from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
@@ -72,3 +74,21 @@ def _change_stages(changes: Mapping[str, Mapping[str, Any]], stores: bool) -> Re
     if stores:
         workspace.keep_recipe()
     return workspace.recipe
+
+
+def _start_training(
+    project: Project, drops: Drops, asset: JobAsset, name: str | None, note: str | None
+) -> Project:
+    """Label a training from the launchpad. A trial is marked as such, and the current model is held."""
+    from nextscale.pipelines.api.adoption import mark_trainings
+    from nextscale.pipelines.api.launch_label import LaunchLabel
+    from nextscale.pipelines.workspace.home import resume
+    from nextscale.pipelines.workspace.models.current import hold_current_model
+    from nextscale.pipelines.workspace.models.resolve import stored_models
+
+    if asset.key in project.trial_assets:
+        hold_current_model(stored_models(resume(project.home)))
+        project = mark_trainings(project, drops)
+    # The step's inputs are finished, so the label can be stored now, also for an output that is reused.
+    LaunchLabel(name, note).store(project, drops, [asset], asset.key)
+    return project

@@ -25,6 +25,7 @@ from nextscale.assets.compat.old_checks import old_check_specs
 from nextscale.assets.execution.at_launch import (
     apply_launch_hyperparameters,
     form,
+    prepare_launched_training,
     store_launch_hyperparameters,
     with_given,
 )
@@ -52,7 +53,7 @@ from nextscale.assets.graph import job_assets
 from nextscale.assets.home import running_jobs
 from nextscale.assets.home.checked_output import build_checked_output
 from nextscale.assets.home.dagster_records import CHECKS_TAG as CHECKS_TAG
-from nextscale.assets.home.dagster_records import InstanceRecords
+from nextscale.assets.home.dagster_records import TRIAL_TAG, InstanceRecords
 from nextscale.assets.home.earlier_outputs import earlier_outputs
 from nextscale.assets.home.forgotten_images import update_signatures
 from nextscale.assets.home.history.causes import why_outdated
@@ -179,6 +180,7 @@ def _build_asset(asset: JobAsset, assets: Mapping[str, JobAsset], project: Proje
                 if launched is not project:
                     own = next(one for one in job_assets(launched.recipe) if one.key == asset.key)
                 launched = pin_listings_of_run(launched, context.instance, context.run)
+                launched = prepare_launched_training(launched, own, context)
                 result = _materialize(replace(own, checks=asset.checks), launched, context)
                 if launched is not project and (result.tags or {}).get(CHECKS_TAG) == "passed":
                     store_launch_hyperparameters(project, context.run.run_config, asset.key)
@@ -257,6 +259,9 @@ def _materialize(
         store_measurement(place, project, manifest, meter, time.monotonic() - start)
     timing = {} if reused else {SECONDS: round(time.monotonic() - start, 2)}
     metadata = {REUSED: reused, **timing, **_describe_provenance(asset, place, project)}
+    is_trial = asset.key in project.trial_assets
+    if is_trial:
+        metadata["trial"] = "This output has other settings than the home's recipe, and makes nothing stale."
     passed = all(verdict.passed for check, verdict in verdicts if check.blocks)
     if passed:
         place.freeze(project.home)
@@ -273,6 +278,7 @@ def _materialize(
         tags={
             CHECKS_TAG: "passed" if passed else "failed",
             "dagster/code_version": asset.code_version(project.recipe),
+            **({TRIAL_TAG: "true"} if is_trial else {}),
         },
         check_results=convert_verdicts(asset.key, verdicts, context),
     )

@@ -11,13 +11,19 @@ from __future__ import annotations
 import json
 import sqlite3
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Iterator, Mapping
 from contextlib import closing
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Protocol
 
 from nextscale.assets.compat.legacy_home import list_legacy_drops
-from nextscale.assets.home.locate import _sort_drops, find_drops, latest, latest_by_partition
+from nextscale.assets.home.locate import (
+    _sort_drops,
+    find_drops,
+    iterate_materializations,
+    latest,
+    latest_by_partition,
+)
 from nextscale.assets.home.project import Project
 from nextscale.assets.partitions import FAMILIES, Drops
 from nextscale.infra.config.settings import default_history
@@ -29,6 +35,9 @@ if TYPE_CHECKING:
 CHECKS_TAG = "nextscale/checks"
 """The materialisation tag that says whether the output's blocking checks `passed` or `failed`."""
 
+TRIAL_TAG = "nextscale/trial"
+"""The tag of a materialisation by a trial, which runs with other settings than the home's recipe."""
+
 _FINGERPRINT = "fingerprint"
 
 _LATEST = """
@@ -36,6 +45,11 @@ SELECT asset_key, partition, event FROM event_logs WHERE id IN (
     SELECT max(id) FROM event_logs WHERE dagster_event_type = 'ASSET_MATERIALIZATION'
     GROUP BY asset_key, partition
 ) ORDER BY id
+"""
+
+_NEWEST_FIRST = """
+SELECT event FROM event_logs
+WHERE asset_key = ? AND dagster_event_type = 'ASSET_MATERIALIZATION' AND partition IS ? ORDER BY id DESC
 """
 
 
@@ -46,6 +60,11 @@ class MaterializationRecord:
     partition: str | None
     tags: Mapping[str, str]
     fingerprint: str | None
+
+    @property
+    def is_trial(self) -> bool:
+        """Whether a trial has recorded this materialisation."""
+        return TRIAL_TAG in self.tags
 
 
 class Records(Protocol):
@@ -62,6 +81,9 @@ class Records(Protocol):
 
     def latest_by_partition(self, asset: str) -> Iterable[MaterializationRecord]:
         """Return the latest materialisation of each partition of an asset."""
+
+    def look_past_trials(self, asset: str, partition: str | None) -> Iterable[MaterializationRecord]:
+        """Return an output's materialisations, from the latest back to the first that is not a trial's."""
 
 
 class InstanceRecords:
@@ -83,6 +105,18 @@ class InstanceRecords:
         """Return the latest materialisation of each partition of an asset."""
         return map(_record_from_event, latest_by_partition(self._instance, self._namespace.key(asset)))
 
+    def look_past_trials(self, asset: str, partition: str | None) -> Iterable[MaterializationRecord]:
+        """Return an output's materialisations, from the latest back to the first that is not a trial's."""
+        events = iterate_materializations(self._instance, self._namespace.key(asset), partition)
+        return _stop_after_trials(map(_record_from_event, events))
+
+
+def _stop_after_trials(records: Iterable[MaterializationRecord]) -> Iterator[MaterializationRecord]:
+    for record in records:
+        yield record
+        if not record.is_trial:
+            return
+
 
 def _record_from_event(event: dg.AssetMaterialization) -> MaterializationRecord:
     name = event.metadata.get(_FINGERPRINT)
@@ -96,6 +130,8 @@ class _FileRecords:
     _drops: Drops
     _made: Mapping[str, Mapping[str | None, MaterializationRecord]]
     """The latest materialisations by asset key and partition, ordered from oldest to newest."""
+    _trials: Mapping[tuple[str, str | None], list[MaterializationRecord]]
+    """The result of `look_past_trials` for each output whose latest materialisation is a trial's."""
 
     def drops(self) -> Drops:
         return self._drops
@@ -106,6 +142,9 @@ class _FileRecords:
 
     def latest_by_partition(self, asset: str) -> Iterable[MaterializationRecord]:
         return [one for one in self._made.get(asset, {}).values() if one.partition]
+
+    def look_past_trials(self, asset: str, partition: str | None) -> Iterable[MaterializationRecord]:
+        return self._trials.get((asset, partition)) or filter(None, [self.latest(asset, partition)])
 
 
 def read_records(project: Project) -> Records | None:
@@ -118,18 +157,31 @@ def read_records(project: Project) -> Records | None:
     if (folder := default_history(project.home)) is None:
         return None
     made: dict[str, dict[str | None, MaterializationRecord]] = defaultdict(dict)
+    trials = {}
     try:
         with closing(connect_for_reading(folder / "runs/index.db")) as events:
             if events.execute("SELECT 1 FROM asset_keys WHERE wipe_timestamp IS NOT NULL").fetchone():
                 return None
             known = events.execute("SELECT partitions_def_name, partition FROM dynamic_partitions").fetchall()
             for key, partition, event in events.execute(_LATEST):
-                made["/".join(json.loads(key))][partition] = _record_from_json(partition, json.loads(event))
+                asset = "/".join(json.loads(key))
+                record = made[asset][partition] = _record_from_json(partition, json.loads(event))
+                if record.is_trial:
+                    rows = events.execute(_NEWEST_FIRST, (key, partition))
+                    records = (_record_from_json(partition, json.loads(row)) for (row,) in rows)
+                    trials[asset, partition] = list(_stop_after_trials(records))
     except sqlite3.Error:
         return None
     names = {family: project.namespace.drops(family) for family in FAMILIES}
     drops = {family: _sort_drops(drop for name, drop in known if name == names[family]) for family in names}
-    return _FileRecords(drops, made)
+    return _FileRecords(drops, made, trials)
+
+
+def is_last_built_by_trial(records: Records, asset: str) -> bool:
+    """Return whether the latest materialisation of an asset, or of any of its partitions, is a trial's."""
+    return any(
+        one and one.is_trial for one in (records.latest(asset, None), *records.latest_by_partition(asset))
+    )
 
 
 def drops_of_home(project: Project, known: Drops) -> Drops:

@@ -480,12 +480,20 @@ def latest(
     instance: dg.DagsterInstance, key: dg.AssetKey, partition: str | None = None
 ) -> dg.AssetMaterialization | None:
     """Return Dagster's latest materialisation of an asset or of one partition, or None if there is none."""
+    return next(iterate_materializations(instance, key, partition), None)
+
+
+def iterate_materializations(
+    instance: dg.DagsterInstance, key: dg.AssetKey, partition: str | None
+) -> Iterator[dg.AssetMaterialization]:
+    """Yield the materialisations of an asset or of one partition, newest first, with one query for each."""
     import dagster as dg
 
     partitions = None if partition is None else [partition]
-    wanted = dg.AssetRecordsFilter(asset_key=key, asset_partitions=partitions)
-    records = instance.fetch_materializations(wanted, limit=1).records
-    return records[0].asset_materialization if records else None
+    wanted, cursor = dg.AssetRecordsFilter(asset_key=key, asset_partitions=partitions), None
+    while (page := instance.fetch_materializations(wanted, limit=1, cursor=cursor)).records:
+        yield from filter(None, [page.records[0].asset_materialization])
+        cursor = page.cursor
 
 
 def latest_by_partition(instance: dg.DagsterInstance, key: dg.AssetKey) -> Iterator[dg.AssetMaterialization]:

@@ -13,7 +13,9 @@ from nextscale.assets.home.corrections import hash_applied_corrections, with_cor
 from nextscale.assets.home.drop_corrections import DropCorrections
 from nextscale.assets.home.forgotten import merge_forgotten
 from nextscale.assets.home.reviews import merge_reviews
+from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.namespace import UNPREFIXED, Namespace
+from nextscale.assets.partitions import Drops
 from nextscale.assets.stage_result import StageResult
 from nextscale.infra.files import storage
 from nextscale.infra.launching.launch import InProcessLauncher, Launcher, RayJobsLauncher
@@ -55,6 +57,13 @@ class Project:
     """A function that returns the home's recipe with new hyperparameters by stage, and stores it if told to.
 
     It is None if the recipe is the user's own file.
+    """
+    trial_assets: frozenset[str] = frozenset()
+    """The keys of the assets in which the recipe is only a trial, and differs from the home's recipe."""
+    start_training: Callable[[Project, Drops, JobAsset, str | None, str | None], Project] | None = None
+    """A function that prepares the project for a training from the launchpad, with a name and a note.
+
+    It is set together with `change_stages`.
     """
     on_result: Callable[[StageResult], None] | None = None
     """A callback for each output that a step has built or reused, called once the output's checks pass."""

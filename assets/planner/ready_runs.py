@@ -45,7 +45,7 @@ from nextscale.assets.planner.run_graph import (
     group_into_chains,
 )
 from nextscale.assets.planner.single_run import execute_run, refuse_empty, refuse_failed_inputs
-from nextscale.assets.planner.status import status_of
+from nextscale.assets.planner.status import needs_step
 from nextscale.assets.selection import select
 from nextscale.assets.stage_result import StageResult
 from nextscale.infra.errors import StoppedError, is_interrupt
@@ -298,7 +298,5 @@ def _find_usable(
             place and (is_incomplete(place.manifest) or find_unreadable_tars(place))
         ) or not repeated.isdisjoint(asset.inputs):
             repeated.add(asset.key)
-        usable[asset.key] = (
-            asset.key not in repeated and status_of(records, locator, asset, partition).is_usable
-        )
+        usable[asset.key] = asset.key not in repeated and not needs_step(records, locator, asset, partition)
     return usable

@@ -17,7 +17,13 @@ import dagster as dg
 
 from nextscale.assets.execution.dagster_internals import identify_materialization
 from nextscale.assets.graph import job_assets
-from nextscale.assets.home.dagster_records import InstanceRecords, Records, drops_of_home, read_records
+from nextscale.assets.home.dagster_records import (
+    InstanceRecords,
+    MaterializationRecord,
+    Records,
+    drops_of_home,
+    read_records,
+)
 from nextscale.assets.home.project import Project
 from nextscale.assets.planner.asset_state import combine_statuses
 from nextscale.assets.planner.status import StageStatus, all_statuses
@@ -29,7 +35,13 @@ UP_TO_DATE = "up_to_date"
 
 _DESCRIPTION = (
     "The asset was built from the current settings, corrections and data, as `nextscale status` reports. "
-    "This check only warns. To build a stale asset, launch `bring_up_to_date` or run `nextscale run`."
+    "This check only warns. To build a stale asset, launch `bring_up_to_date` or run `nextscale run`. "
+    "Trust this check rather than Dagster's label `Unsynced`: materialising a fresh asset builds nothing."
+)
+
+_AFTER_TRIAL = (
+    "Its latest materialisation is a trial's. Dagster may therefore call it unsynced, but materialising it "
+    "reuses the finished output"
 )
 
 _DEFAULT_REASONS = {
@@ -148,7 +160,7 @@ def _evaluate_assets(
         statuses[status.asset].append(status)
     return {
         dg.AssetCheckKey(project.namespace.key(key), UP_TO_DATE): _evaluate_asset(
-            some, model if key.startswith("training/") else None
+            some, model if key.startswith("training/") else None, records.latest(key, None)
         )
         for key, some in statuses.items()
     }
@@ -162,7 +174,9 @@ def _open_records(project: Project, instance: dg.DagsterInstance) -> Records:
     return (read_records(project) if is_own else None) or InstanceRecords(project, instance)
 
 
-def _evaluate_asset(statuses: Sequence[StageStatus], model: str | None) -> _Result:
+def _evaluate_asset(
+    statuses: Sequence[StageStatus], model: str | None, latest: MaterializationRecord | None
+) -> _Result:
     """Return the result for an asset with these partitions. It passes if a run would reuse all of them."""
     state, why = combine_statuses(statuses)
     metadata: dict[str, str] = {"state": state} | ({"current model": model} if model else {})
@@ -170,4 +184,6 @@ def _evaluate_asset(statuses: Sequence[StageStatus], model: str | None) -> _Resu
         counts = Counter(status.state for status in statuses)
         metadata["partitions"] = ", ".join(f"{count:,} {name}" for name, count in sorted(counts.items()))
     reason = why or _DEFAULT_REASONS.get(state)
+    if state == "fresh" and latest and latest.is_trial:
+        reason = f"{reason}. {_AFTER_TRIAL}"
     return _Result(state in ("fresh", "outdated"), f"{state}: {reason}" if reason else state, metadata)

@@ -1,8 +1,9 @@
 """This module determines whether each output is fresh, outdated, stale, missing or failed.
 
 An output is fresh if its folder is finished, Dagster has a materialisation with exactly that content and code
-version, and its checks passed. It is outdated if older code built it, but it is then still used. Importing
-this module does not import Dagster.
+version, and its checks passed. It is outdated if older code built it, but it is then still used. A trial's
+materialisation of another output is ignored, so that a trial makes nothing stale. Importing this module does
+not import Dagster.
 """
 
 from __future__ import annotations
@@ -74,13 +75,42 @@ def all_statuses(project: Project, records: Records, drops: Drops | None = None)
             continue
         made = {event.partition: event for event in records.latest_by_partition(asset.key)}
         wanted = partition_keys(asset.partitioning, asset.levels, drops[asset.family])
-        found += [_status_from_event(made.get(one), locator, asset, one) for one in wanted]
+        found += [_status_past_trials(made.get(one), records, locator, asset, one) for one in wanted]
     return [_add_explanation(status, locator, assets[status.asset]) for status in found]
 
 
 def status_of(records: Records, locator: Locator, asset: JobAsset, partition: str | None) -> StageStatus:
     """Return the state of one output, without working out why it is stale or outdated."""
-    return _status_from_event(records.latest(asset.key, partition), locator, asset, partition)
+    return _status_past_trials(records.latest(asset.key, partition), records, locator, asset, partition)
+
+
+def needs_step(records: Records, locator: Locator, asset: JobAsset, partition: str | None) -> bool:
+    """Return whether a run must execute an output's step, to build the output or only to record it.
+
+    Dagster shows an asset's latest materialisation, so a run of the home's recipe also records its finished
+    output again after a trial.
+    """
+    event = records.latest(asset.key, partition)
+    if event and event.is_trial and asset.key not in locator.project.trial_assets:
+        return True
+    return not _status_from_event(event, locator, asset, partition).is_usable
+
+
+def _status_past_trials(
+    latest: MaterializationRecord | None,
+    records: Records,
+    locator: Locator,
+    asset: JobAsset,
+    partition: str | None,
+) -> StageStatus:
+    """Return the state of an output by its newest materialisation that is not a trial's of another output."""
+    if latest is None or not latest.is_trial:
+        return _status_from_event(latest, locator, asset, partition)
+    for event in records.look_past_trials(asset.key, partition):
+        status = _status_from_event(event, locator, asset, partition)
+        if not event.is_trial or status.state != "stale":
+            return status
+    return _status_from_event(None, locator, asset, partition)
 
 
 def _add_explanation(status: StageStatus, locator: Locator, asset: JobAsset) -> StageStatus:

@@ -109,7 +109,8 @@ def mark_trainings(project: Project, drops: Drops) -> Project:
 def record_finished_outputs(workspace: Workspace, other: Recipe) -> None:
     """Check and record a recipe's finished outputs, whose assets Dagster last saw with the recipe `other`.
 
-    Dagster keeps only the latest output of each asset, so these outputs would show as stale. No job runs.
+    Dagster keeps only the latest output of each asset, so it would show another output, or call these
+    outputs unsynced. No job runs.
     """
     project, theirs = workspace.project(), other.sources.given()
     # The other recipe's sources have replaced the latest listing, or the drops that Dagster knows.
@@ -119,7 +120,7 @@ def record_finished_outputs(workspace: Workspace, other: Recipe) -> None:
         with workspace.open_instance() as instance, suppress(UserError):
             report_drops(project, instance, families)
     statuses = workspace.statuses()
-    unchecked = {one.asset for one in statuses if one.state == "stale"}
+    unchecked = {one.asset for one in statuses if one.state == "stale"} | workspace.list_tried_assets()
     for one in (one for one in statuses if one.asset in unchecked):
         manifest = project.find_manifest(one.folder) if one.folder else None
         if manifest is None or is_incomplete(manifest) or one.why == FILES_CHANGED:

@@ -20,6 +20,7 @@ from nextscale.assets.graph import families_read, job_assets
 from nextscale.assets.home.locate import Locator, all_places, describe, find_drops
 from nextscale.assets.home.pinned_listings import share_listings
 from nextscale.assets.home.project import Project
+from nextscale.assets.home.trials import mark_trial_assets
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import Drops, partition_keys
 from nextscale.assets.planner.plan import StageResult, materialize_stale
@@ -277,6 +278,8 @@ def _build(
         project = replace(share_listings(project, needed, shared.listings), settled=shared.folders)
         drops = find_drops(project, instance)
         project = mark_trainings(project, drops) if shared.adopts == "never" else project
+        if shared.adopts == "never" or not is_own:
+            project = mark_trial_assets(project, resume(workspace.home).recipe)
         project = label.attach(project, drops, chosen) if label else project
         view.show_phase("checking what the run needs")
         total, pending = print_reuse_report(project, instance, {asset.key for asset in chosen})

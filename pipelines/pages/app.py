@@ -39,6 +39,7 @@ from nextscale.pipelines.pages.data import (
 from nextscale.pipelines.pages.data.catalogues import Catalogues
 from nextscale.pipelines.pages.data.recounts import Recounts
 from nextscale.pipelines.pages.generate import generate_page
+from nextscale.pipelines.pages.generate.resumable import ResumableResponses
 from nextscale.pipelines.pages.overview import overview_images, overview_page, schedules
 from nextscale.pipelines.pages.settings import recipe_page, settings_page
 from nextscale.pipelines.pages.site import Here, Site, refuse_switch
@@ -48,6 +49,7 @@ from nextscale.pipelines.pages.training import (
     compare_page,
     data_changes,
     launch,
+    launch_preview,
     model_page,
     review,
     training_page,
@@ -126,6 +128,7 @@ def create_app(site: Site) -> ASGIApp:
         app.include_router(module.routes)
     if not site.read_only:
         app.include_router(launch.routes)
+        app.include_router(launch_preview.routes)
         app.include_router(add_data.routes)
         app.include_router(dataset_export.routes)
         app.include_router(dataset_download.routes)
@@ -134,7 +137,9 @@ def create_app(site: Site) -> ASGIApp:
         )  # A recipe names paths and servers, which visitors need not see.
         app.include_router(settings_page.routes)
         app.include_router(generate_page.routes)
-        app.mount("/v1", create_api(generate_page.HomeModels(site.home)))
+        api = create_api(generate_page.HomeModels(site.home))
+        api.add_middleware(ResumableResponses)
+        app.mount("/v1", api)
     app.mount("/static", StaticFiles(directory=Path(__file__).parent / "static"))
     for kind in (UserError, HTTPException, RequestValidationError, Exception):
         app.add_exception_handler(kind, _explain)

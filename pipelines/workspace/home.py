@@ -117,6 +117,14 @@ class Workspace:
             project = self.project()
             return all_statuses(project, records, drops_of_home(project, records.drops()))
 
+    def list_tried_assets(self) -> set[str]:
+        """Return the keys of the recipe's assets that have an output whose latest record is a trial's."""
+        from nextscale.assets.graph import job_assets
+        from nextscale.assets.home.dagster_records import is_last_built_by_trial
+
+        with self._records() as records:
+            return {one.key for one in job_assets(self.recipe) if is_last_built_by_trial(records, one.key)}
+
     @contextmanager
     def _records(self) -> Iterator[Records]:
         """Yield Dagster's records of this home. If possible, read them without the slow import of Dagster."""

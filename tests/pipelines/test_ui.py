@@ -253,6 +253,42 @@ def test_generated_images_stay_with_their_settings_in_this_browser_only(
     wait_on_page(browser, lambda: not read_history(browser), "the history to be cleared")
 
 
+def test_an_image_is_in_the_history_although_the_user_left_while_it_was_generated(
+    browser: webdriver.Chrome, server: str
+) -> None:
+    def count_requests() -> int:
+        return browser.execute_script("""
+            const { home } = document.querySelector('#history').dataset;
+            return import('/static/image_store.js')
+                .then(({ ImageStore }) => new ImageStore(home).listRequests()).then((all) => all.length);
+        """)
+
+    def start(prompt: str) -> None:
+        """Start two generations, whose responses never reach this page."""
+        browser.get(f"{server}/draw?model=scenes&versus=builtin")
+        browser.execute_script("""
+            const send = fetch;
+            window.sent = 0;
+            window.fetch = (url, options) => new Promise((_, reject) => {
+                send(url, options).then(() => window.sent++, reject);
+                options.signal?.addEventListener('abort', () => reject(options.signal.reason));
+            });
+        """)
+        browser.find_element("name", "prompt").send_keys(f"{prompt}\n")
+        wait_on_page(browser, lambda: browser.execute_script("return sent") == 2, "both requests to start")
+        assert count_requests() == 2
+
+    start("a blue star")
+    click(browser, "Cancel", "#cancel")
+    wait_on_page(browser, lambda: not count_requests(), "the requests to be forgotten")
+    start("a red square")
+    assert read_history(browser) == []
+    browser.get(f"{server}/training")
+    browser.get(f"{server}/draw")
+    sees(browser, ["Finished."])
+    assert (read_history(browser), count_requests()) == (["a red square"] * 2, 0)
+
+
 def test_the_history_keeps_the_newest_images_within_its_limits(
     browser: webdriver.Chrome, server: str
 ) -> None:
@@ -315,6 +351,12 @@ def test_dagster_marks_a_stale_asset_and_gives_the_reason(
         sees(browser, ["scored", " stale"])
         wait_on_page(browser, lambda: "filtered" in read_marked(), "the stale asset to be marked")
         assert "scored" not in read_marked()
+        browser.get(f"{server}/dagster/assets?view=flat&asset-selection=key%3A%22t2i%2F*%22")
+        script = "return [...document.querySelectorAll('[data-stale-link]')].map(a => a.pathname).join()"
+        wait_on_page(
+            browser, lambda: "t2i/filtered" in browser.execute_script(script), "the catalogue's mark"
+        )
+        assert "scored" not in browser.execute_script(script)
         browser.get(f"{server}/dagster/assets/t2i/filtered?view=checks&checkDetail=up_to_date")
         sees(browser, ["stale: ", "min_entropy", "0.0625", "Execute all"])
     finally:

@@ -2,6 +2,7 @@
 
 The page is a client of the same OpenAI-compatible API that `nextscale serve` offers, mounted at `/v1`. The
 server stores no generated image: the page keeps its history in the browser (`static/image_store.js`).
+`resumable.py` holds an image in memory until the page has fetched it.
 """
 
 from __future__ import annotations

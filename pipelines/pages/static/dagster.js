@@ -1,4 +1,4 @@
-// Mark stale assets in Dagster's graph, and count them in the link back to the web UI.
+// Mark stale assets in Dagster's graph and catalogue, and count them in the link back to the web UI.
 //
 // Dagster colours an asset only for checks that fail with an error, so a graph that is zoomed out would stay
 // green while the check `up_to_date` warns.
@@ -16,6 +16,11 @@ function markNodes() {
     const fiber = Object.keys(node).find((name) => name.startsWith("__reactFiber$"));
     // React's key for a node is its asset key as JSON. For a group, the key ends with `:<name>`.
     node.toggleAttribute("data-stale", stale.has(node[fiber]?.key?.split(":").at(-1)));
+  }
+  // The catalogue calls every asset that was ever built "Materialized".
+  for (const anchor of document.querySelectorAll("a[href^='/dagster/assets/']")) {
+    const key = anchor.pathname.split("/").slice(3).map(decodeURIComponent);
+    anchor.toggleAttribute("data-stale-link", stale.has(JSON.stringify(key)) && anchor.textContent.includes(key.at(-1)));
   }
 }
 

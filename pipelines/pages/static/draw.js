@@ -8,7 +8,10 @@ const form = $("#order");
 const { placeholder } = form.prompt;
 const imageHistory = new ImageHistory({ reuse, edit });
 let inputs = [];
-let current;
+const running = new Map(); // The unfinished requests, each with its AbortController.
+
+/** The server's refusal of a request, or its report of a failure. */
+class ServerError extends Error {}
 
 function picture(file, alt) {
   return Object.assign(new Image(), { src: URL.createObjectURL(file), alt });
@@ -41,21 +44,24 @@ function reuse(entry) {
   else showError(form.model, `The model ${entry.model.title} is no longer available. Choose another one.`);
 }
 
-function ask(options, files, signal) {
+/** Send a request. If the server knows its key, the response is that of the earlier request. */
+function ask({ key, inputs: files, model, options: given }, signal) {
+  const options = { ...given, model: model.name, stream: true, partial_images: 64 };
+  const headers = { "Idempotency-Key": key };
   if (!files.length) {
-    const headers = { "Content-Type": "application/json" };
+    headers["Content-Type"] = "application/json";
     return fetch("/v1/images/generations", { method: "POST", headers, body: JSON.stringify(options), signal });
   }
   const body = new FormData();
   for (const [name, value] of Object.entries(options)) body.append(name, value);
   for (const file of files) body.append("image[]", file);
-  return fetch("/v1/images/edits", { method: "POST", body, signal });
+  return fetch("/v1/images/edits", { method: "POST", headers, body, signal });
 }
 
 async function* events(response) {
   if (!response.ok) {
     const text = await response.text();
-    throw new Error(text.startsWith("{") ? JSON.parse(text).error.message : text);
+    throw new ServerError(text.startsWith("{") ? JSON.parse(text).error.message : text);
   }
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   let rest = "";
@@ -64,7 +70,7 @@ async function* events(response) {
     rest = lines.pop();
     for (const line of lines.filter((line) => line.startsWith("data: {"))) {
       const event = JSON.parse(line.slice("data: ".length));
-      if (event.error) throw new Error(event.error.message);
+      if (event.error) throw new ServerError(event.error.message);
       yield event;
     }
   }
@@ -102,50 +108,93 @@ function show(drawing, event, prompt, model) {
   return { image: file, about: $(".about", drawing).textContent };
 }
 
-form.addEventListener("submit", async (submission) => {
-  submission.preventDefault();
-  current?.abort();
-  current = new AbortController();
-  const { signal } = current;
-  const given = [...new FormData(form)].filter(([name, value]) => value !== "" && name !== "model" && name !== "versus");
-  // The seed is chosen here, so that both models get the same one.
-  const seed = Math.floor(Math.random() * 2 ** 31);
-  const options = { seed, ...Object.fromEntries(given) };
-  const files = inputs;
-  const models = [form.model, form.versus].filter(({ value }) => value).map((select) => select.selectedOptions[0]);
-  const row = Object.assign(document.createElement("div"), { className: models[1] ? "side-by-side" : "" });
-  let drawing;
-  clearError();
-  $("#state").textContent = "Generating… The first image takes longer, because the model has to load.";
+/** Forget a request in the browser and in the server, which stops working on it. */
+function endRequest({ key }) {
+  imageHistory.removeRequest(key);
+  fetch("/v1/images", { method: "DELETE", headers: { "Idempotency-Key": key } }).catch(() => {});
+}
+
+/** Show a response's images in a row of the page, and add the finished image to the history. */
+async function receive(request, response, row) {
+  const { key, isStored, inputs, options, model } = request;
+  const drawing = $("#drawing").content.firstElementChild.cloneNode(true);
   try {
-    for (const option of models) {
-      const model = { name: getExactName(option), title: option.text };
-      const request = { ...options, model: model.name, stream: true, partial_images: 64 };
-      drawing = $("#drawing").content.firstElementChild.cloneNode(true);
-      for await (const event of events(await ask(request, files, signal))) {
-        if (!row.isConnected) {
-          // An earlier image leaves the top of the page only if the history has it.
-          for (const earlier of document.querySelectorAll(".drawing.stored")) earlier.remove();
-          for (const emptied of document.querySelectorAll("#drawings > :empty")) emptied.remove();
-          $("#drawings").prepend(row);
-        }
-        if (!drawing.isConnected) row.append(drawing);
-        const shown = show(drawing, event, options.prompt, model.title);
-        if (event.type.endsWith(".completed")) {
-          const entry = { ...shown, inputs: files, options, model, created: Date.now() };
-          drawing.classList.toggle("stored", await imageHistory.add(entry));
-        }
+    for await (const event of events(await response)) {
+      if (!row.isConnected) {
+        // An earlier image leaves the top of the page only if the history has it.
+        for (const earlier of document.querySelectorAll(".drawing.stored")) earlier.remove();
+        for (const emptied of document.querySelectorAll("#drawings > :empty")) emptied.remove();
+        $("#drawings").prepend(row);
+      }
+      if (!drawing.isConnected) row.append(drawing);
+      const shown = show(drawing, event, options.prompt, model.title);
+      if (event.type.endsWith(".completed")) {
+        const entry = { ...shown, inputs, options, model, created: request.created };
+        drawing.classList.toggle("stored", await imageHistory.add(entry, isStored && key));
       }
     }
-    $("#state").textContent = "Finished.";
   } catch (error) {
     drawing.remove();
-    if (error.name === "AbortError") return;
-    $("#state").textContent = "";
-    showError($("#go"), error instanceof TypeError ? NO_SERVER : error.message);
+    throw error;
+  }
+}
+
+/** Send requests, or ask again for their responses, and show the images side by side. */
+async function generate(requests, state) {
+  const row = Object.assign(document.createElement("div"), { className: requests[1] ? "side-by-side" : "" });
+  for (const request of requests) running.set(request, new AbortController());
+  // All are sent at once, so that the server finishes them even if the user leaves.
+  const responses = requests.map((request) => ask(request, running.get(request).signal));
+  for (const response of responses) response.catch(() => {}); // `receive` reports the error.
+  let problem;
+  $("#cancel").hidden = false;
+  clearError();
+  $("#state").textContent = state;
+  for (const [position, request] of requests.entries()) {
+    try {
+      await receive(request, responses[position], row);
+      endRequest(request);
+    } catch (error) {
+      problem = error;
+      // If only the connection has ended, the request stays, and the next visit asks again.
+      if (error instanceof ServerError) endRequest(request);
+    }
+    running.delete(request);
+  }
+  $("#cancel").hidden = !running.size;
+  if (!running.size) $("#state").textContent = problem ? "" : "Finished.";
+  if (problem && problem.name !== "AbortError") showError($("#go"), problem instanceof TypeError ? NO_SERVER : problem.message);
+}
+
+form.addEventListener("submit", async (submission) => {
+  submission.preventDefault();
+  const given = [...new FormData(form)].filter(([name, value]) => value !== "" && name !== "model" && name !== "versus");
+  // The seed is chosen here, so that both models get the same one, and so does a request that is repeated.
+  const options = { seed: Math.floor(Math.random() * 2 ** 31), ...Object.fromEntries(given) };
+  const models = [form.model, form.versus].filter(({ value }) => value).map((select) => select.selectedOptions[0]);
+  const state = "Generating… The first image takes longer, because the model has to load. You can leave this page meanwhile.";
+  const requests = models.map((option, position) => ({
+    key: crypto.getRandomValues(new Uint32Array(4)).join("-"),
+    inputs,
+    options,
+    model: { name: getExactName(option), title: option.text },
+    created: Date.now() + position,
+  }));
+  $("#state").textContent = state;
+  for (const request of requests) request.isStored = await imageHistory.addRequest({ ...request, isStored: true });
+  generate(requests, state);
+});
+
+$("#cancel").addEventListener("click", () => {
+  for (const [request, controller] of running) {
+    controller.abort();
+    endRequest(request);
   }
 });
 
+imageHistory.listRequests().then((requests) => {
+  if (requests.length) generate(requests, "Fetching the images that you started earlier…");
+});
 imageHistory.refresh();
 $("#files").addEventListener("change", ({ target }) => edit([...target.files]));
 $("#anew").addEventListener("click", () => edit([]));

@@ -27,9 +27,23 @@ export class ImageHistory {
     return this.#change("This browser cannot keep a history.", () => {});
   }
 
-  /** Store an entry, and return whether that has succeeded. */
-  add(entry) {
-    return this.#change("The image was not added to the history, so save it yourself.", () => this.#store.add(entry));
+  /** Return the requests that a page has started without getting their images. */
+  listRequests() {
+    return this.#store.listRequests().catch(() => []);
+  }
+
+  /** Remember a request until its image is added, and return whether the browser's storage has allowed that. */
+  addRequest(request) {
+    return this.#store.addRequest(request).then(() => true, () => false);
+  }
+
+  removeRequest(key) {
+    return this.#store.removeRequest(key).catch(() => {});
+  }
+
+  /** Store an entry in place of the request `key`, and return whether that has succeeded. */
+  add(entry, key) {
+    return this.#change("The image was not added to the history, so save it yourself.", () => this.#store.add(entry, key));
   }
 
   /** Apply a change, and show the entries. If the browser's storage refuses, show `problem` and return false. */

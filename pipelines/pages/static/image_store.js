@@ -2,8 +2,11 @@
 //
 // An entry has `image` and `inputs` (files), `options` (the form's values), `model` (`name` and `title`),
 // `about` (a line of text), `created` (milliseconds) and `bytes`. The database adds an ascending `id`.
+//
+// A second table has the requests whose images have not arrived yet: `key`, `inputs`, `options`, `model` and `created`.
 
 const TABLE = "images";
+const REQUESTS = "requests";
 
 function awaitRequest(request) {
   return new Promise((resolve, reject) => {
@@ -23,12 +26,32 @@ export class ImageStore {
     return (await this.#transact("readonly", (table) => awaitRequest(table.getAll()))).reverse();
   }
 
-  /** Store an entry, and remove the oldest entries that exceed a limit. */
-  async add(entry) {
+  /** Return the requests that were started and have not ended, oldest first. */
+  async listRequests() {
+    const requests = await this.#transact("readonly", (_, table) => awaitRequest(table.getAll()));
+    return requests.sort((one, other) => one.created - other.created);
+  }
+
+  async addRequest(request) {
+    await this.#transact("readwrite", (_, table) => table.put(request));
+  }
+
+  async removeRequest(key) {
+    await this.#transact("readwrite", (_, table) => table.delete(key));
+  }
+
+  /**
+   * Store an entry, and remove the oldest entries that exceed a limit.
+   *
+   * With a `key`, the entry replaces that request. If another tab has done so already, nothing is stored.
+   */
+  async add(entry, key) {
     const files = [entry.image, ...entry.inputs, new Blob([JSON.stringify(entry)])];
     const bytes = files.reduce((sum, file) => sum + file.size, 0);
     if (bytes > this.maxBytes) throw new Error("With its inputs, it is larger than the whole history may be.");
-    await this.#transact("readwrite", async (table) => {
+    await this.#transact("readwrite", async (table, requests) => {
+      if (key && !(await awaitRequest(requests.count(key)))) return;
+      if (key) requests.delete(key);
       table.add({ ...entry, bytes });
       let total = 0;
       for (const [newer, one] of (await awaitRequest(table.getAll())).reverse().entries()) {
@@ -46,18 +69,21 @@ export class ImageStore {
     await this.#transact("readwrite", (table) => table.clear());
   }
 
-  /** Run `work` in one transaction, and return its result once the transaction is committed. */
+  /** Run `work` on the tables of images and of requests in one transaction, and return its result once the transaction is committed. */
   async #transact(mode, work) {
-    const opening = indexedDB.open(this.name);
-    opening.onupgradeneeded = () => opening.result.createObjectStore(TABLE, { keyPath: "id", autoIncrement: true });
+    const opening = indexedDB.open(this.name, 2);
+    opening.onupgradeneeded = ({ oldVersion }) => {
+      if (oldVersion < 1) opening.result.createObjectStore(TABLE, { keyPath: "id", autoIncrement: true });
+      opening.result.createObjectStore(REQUESTS, { keyPath: "key" });
+    };
     const database = await awaitRequest(opening);
     try {
-      const transaction = database.transaction(TABLE, mode);
+      const transaction = database.transaction([TABLE, REQUESTS], mode);
       const committed = new Promise((resolve, reject) => {
         transaction.oncomplete = resolve;
         transaction.onabort = () => reject(transaction.error);
       });
-      const [result] = await Promise.all([work(transaction.objectStore(TABLE)), committed]);
+      const [result] = await Promise.all([work(transaction.objectStore(TABLE), transaction.objectStore(REQUESTS)), committed]);
       return result;
     } finally {
       database.close();

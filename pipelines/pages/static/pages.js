@@ -1,5 +1,6 @@
 // The script of every page: it loads the shared components, and handles errors, sliders and copying.
 
+import "./busy.js";
 import "./charts.js";
 import "./forms.js";
 import "./graph.js";
@@ -11,13 +12,13 @@ const problem = document.querySelector("#problem");
 document.addEventListener("htmx:afterRequest", ({ detail: { elt, xhr, successful } }) => {
   if (!xhr.status) return; // it was replaced by a newer one, or never arrived
   const text = successful ? "" : readMessage(xhr.responseText);
-  if (elt.matches("#plan, #inspect, form[role=search]")) {
+  if (elt.matches("#plan, #time, #inspect, form[role=search]")) {
     // These requests preview a form, so their errors belong next to its fields.
     const form = elt.closest("form");
     const anchor = findField(form, xhr.getResponseHeader("X-Field")) ?? form.querySelector("button, a");
     if (text) showError(anchor, text);
     else if (form.querySelector("#field-error")) clearError();
-    if (text && elt.id === "plan") elt.replaceChildren();
+    if (text && elt.matches("#plan, #time")) elt.replaceChildren();
     return;
   }
   problem.textContent = text;

@@ -9,11 +9,9 @@ from functools import partial
 from pathlib import Path
 from typing import Annotated, Literal
 
-from fastapi import APIRouter, Depends, Form, Request, Response
+from fastapi import APIRouter, Depends, Form, Response
 from fastapi.responses import RedirectResponse
 
-from nextscale.assets.graph import job_assets
-from nextscale.assets.selection import select
 from nextscale.infra.config.settings import dagster_home
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
@@ -22,67 +20,26 @@ from nextscale.jobs.train.stopping import ask_to_stop
 from nextscale.pipelines.api.adoption import find_adopted_recipe
 from nextscale.pipelines.cli.arguments.output_file import require_new_folder
 from nextscale.pipelines.pages.common.home_models import find_home_model, open_for_request
-from nextscale.pipelines.pages.common.snapshot import Snapshot
 from nextscale.pipelines.pages.data.thresholds import _form
 from nextscale.pipelines.pages.site import Here, link
 from nextscale.pipelines.pages.training.launch_form import read_sweep
 from nextscale.pipelines.pages.training.launch_request import Hyperparameters, LaunchRequest
 from nextscale.pipelines.workspace.home import Workspace, resume
-from nextscale.pipelines.workspace.models.comparison import Variant
-from nextscale.pipelines.workspace.models.current import make_current
+from nextscale.pipelines.workspace.models.current import find_current_model, make_current
 from nextscale.pipelines.workspace.models.experiments import is_experiment
+from nextscale.pipelines.workspace.models.resolve import stored_models
 from nextscale.pipelines.workspace.models.retrain import (
     archive_recipe,
     find_own_recipe,
     prepare_continuation,
-    selection_of,
 )
 from nextscale.pipelines.workspace.models.stored_model import StoredModel
 from nextscale.pipelines.workspace.pending_work import list_assets_to_build
 from nextscale.pipelines.workspace.recipes.variants import differences
-from nextscale.pipelines.workspace.work_estimate import duration, estimate_seconds
 
 Fields = Annotated[dict[str, str], Depends(_form)]
 
 routes = APIRouter(prefix="/training")
-
-
-@routes.get("/plan")
-def plan(request: Request, site: Here) -> Response:
-    """Render a preview of a launch: the changed settings, the assets to reuse and build, and the time.
-
-    For a sweep, the preview lists all trainings, and estimates the work of the first.
-    """
-    home = site.home.look()
-    sweep = read_sweep(resume(site.home.uri), home, request.query_params)
-    site.commands.queue.require_unused_names([trial.name for trial in sweep.trials])
-    before, stage, first = sweep.workspace.recipe, sweep.stage, sweep.trials[0]
-    workspace = sweep.apply(first)
-    assets, selection = job_assets(workspace.recipe), selection_of(workspace.recipe, stage)
-    changes, restarted = differences(before, workspace.recipe), set[str]()
-    if start := first.given.start_from:
-        restarted = {one.key for one in select(assets, f"training/{stage}+")}
-        changes[f"stages.{stage}.start_from"] = before.stages[stage].start_from, start
-    to_build = list_assets_to_build(workspace, selection, restarted)
-    seconds = estimate_seconds(_with_surveyed_sources(workspace, home), to_build) if to_build else None
-    return site.page(
-        "plan",
-        requests=[
-            LaunchRequest(action="train", target=stage, given=one.given, name=one.name)
-            for one in sweep.trials
-        ],
-        changes=Variant(changes, [], {}).described,
-        restarts=workspace.recipe.stages[stage].restarts,
-        adopts=sweep.adopts,
-        reused=len(select(assets, selection, upstream=True)) - len(to_build),
-        to_build=to_build,
-        time=seconds and duration(sum(seconds.values())),
-    )
-
-
-def _with_surveyed_sources(workspace: Workspace, home: Snapshot) -> Workspace:
-    """Return the workspace with the snapshot's sizes of the sources, which take seconds to estimate."""
-    return Workspace(workspace.home, workspace.recipe.model_copy(update={"expected": home.source_sizes}))
 
 
 @routes.post("/launch")
@@ -93,7 +50,13 @@ def launch(site: Here, form: Fields) -> Response:
         sweep.apply(trial)  # Validate the values now, so that the form shows any error.
     recipe, adopts = archive_recipe(sweep.workspace), sweep.adopts
     request = partial(
-        LaunchRequest, action="train", target=sweep.stage, recipe=recipe, note=sweep.note, adopts=adopts
+        LaunchRequest,
+        action="train",
+        target=sweep.stage,
+        recipe=recipe,
+        note=sweep.note,
+        adopts=adopts,
+        evaluates=sweep.evaluates,
     )
     site.commands.queue.submit([request(name=one.name, given=one.given) for one in sweep.trials])
     return RedirectResponse(link("/training", stage=sweep.stage), 303)
@@ -121,6 +84,17 @@ def is_continued_for_project(model: StoredModel) -> bool:
     if model.stored.recipe is None or is_experiment(model):
         return False
     return not (model.place.manifest and differences(model.workspace.recipe, find_own_recipe(model)))
+
+
+@routes.get("/current")
+def preview_choice(site: Here, model: str) -> Response:
+    """Render what making a model current would change, and the settings that the project would not get."""
+    workspace = open_for_request(site.home.look())
+    found = find_home_model(workspace, model)
+    changes = differences(workspace.recipe, find_own_recipe(found)) if found.stored.recipe else {}
+    return site.page(
+        "current", model=found, current=find_current_model(stored_models(workspace)), changes=changes
+    )
 
 
 @routes.post("/current")

@@ -64,6 +64,8 @@ class Sweep:
     note: str
     adopts: bool
     """Whether the launch trains the project's own model, and is therefore no experiment."""
+    evaluates: bool
+    """Whether each training is followed by the stage's evaluations."""
 
     def apply(self, trial: Trial) -> Workspace:
         """Return the workspace with a trial's hyperparameters applied, except for a new `start_from`.
@@ -117,7 +119,7 @@ def read_sweep(workspace: Workspace, home: Snapshot, form: Mapping[str, str]) ->
         trials.setdefault(trial.given.model_dump_json(), trial)  # `1e-3, 0.001` is one training.
     first, *others = trials.values()
     adopts = not others and (bool(form.get("adopt")) or first.given == Hyperparameters())
-    return Sweep(workspace, stage, [first, *others], note, adopts)
+    return Sweep(workspace, stage, [first, *others], note, adopts, evaluates=not form.get("skip_evaluation"))
 
 
 def _is_continued(workspace: Workspace, stage: str, restarts: Sequence[int]) -> bool:

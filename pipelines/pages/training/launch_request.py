@@ -51,6 +51,8 @@ class LaunchRequest(BaseModel, extra="forbid"):
     """The id of the recipe that the home had when a training was requested, and on top of which it runs."""
     adopts: bool = False
     """Whether a training's recipe becomes the home's once it has succeeded. The runs of a sweep never do."""
+    evaluates: bool = True
+    """Whether a training is followed by its stage's evaluations."""
     given: Hyperparameters = Hyperparameters()
     name: str = ""
     note: str = ""
@@ -64,7 +66,8 @@ class LaunchRequest(BaseModel, extra="forbid"):
         values = ", ".join(
             f"{key} {format_yaml(value) or 'default'}" for key, value in self.given.to_dict().items()
         )
-        return f"{self.action} {self.target or 'everything'}" + (f" with {values}" if values else "")
+        line = f"{self.action} {self.target or 'everything'}" + (f" with {values}" if values else "")
+        return line if self.evaluates else f"{line}, without evaluation"
 
 
 def prepare_command(home: str, request: LaunchRequest) -> list[str]:
@@ -100,7 +103,7 @@ def _list_training_options(workspace: Workspace, request: LaunchRequest) -> list
         raise _describe_missing_base(weights_name(inherited))
     overrides = [f"--set={one}" for one in overrides_of(recipe, stage, given)]
     label = [f"--{key}={value}" for key, value in (("name", request.name), ("note", request.note)) if value]
-    return ["--select", selection_of(recipe, stage), *overrides, *label]
+    return ["--select", selection_of(recipe, stage, request.evaluates), *overrides, *label]
 
 
 def _find_base(workspace: Workspace, name: str, finished: bool) -> str:

@@ -36,9 +36,13 @@ def overrides_of(recipe: Recipe, stage: str, given: Mapping[str, Any]) -> list[s
     return [f"stages.{stage}.{key}={json.dumps(value, ensure_ascii=False)}" for key, value in values.items()]
 
 
-def selection_of(recipe: Recipe, stage: str) -> str:
-    """Return the `--select` value for a stage's packs, training and evaluations, without its benchmarks."""
-    own = (one for one in job_assets(recipe) if stage_of(one) == stage and one.group != "benchmarks")
+def selection_of(recipe: Recipe, stage: str, evaluates: bool = True) -> str:
+    """Return the `--select` value for a stage's packs, training and evaluations, without its benchmarks.
+
+    The evaluations are left out unless `evaluates` is true.
+    """
+    left_out = ["benchmarks"] if evaluates else ["benchmarks", "evaluation"]
+    own = (one for one in job_assets(recipe) if stage_of(one) == stage and one.group not in left_out)
     return ",".join(one.key for one in own)
 
 

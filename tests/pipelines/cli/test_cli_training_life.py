@@ -350,9 +350,10 @@ def test_the_launchpad_takes_hyperparameters(trained, home, monkeypatch):
         launch(learning_rate=-1.0)
     before = resume(None).recipe
     with pytest.raises(dg.Failure, match="not finite"):
-        launch(learning_rate=1e8, steps=30)
+        launch(learning_rate=1e8, steps=30, adopt=True)
     assert resume(None).recipe == before, "a launch that fails changes nothing"
-    launch(learning_rate=1e-4, steps=2, lora_rank=2, mixture={"t2i": 2.0}, start_from=f"{trained[1]}@best")
+    start = f"{trained[1]}@best"
+    launch(learning_rate=1e-4, steps=2, lora_rank=2, mixture={"t2i": 2.0}, start_from=start, adopt=True)
     stage = resume(None).recipe.stages["finetune"]
     assert (stage.learning_rate, stage.steps, stage.lora.rank) == (1e-4, 2, 2)
     assert {one.state for one in nextscale.Project().status() if "finetune" in one.asset} == {"fresh"}

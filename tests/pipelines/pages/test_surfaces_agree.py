@@ -141,7 +141,8 @@ def test_a_shared_ui_cannot_choose_a_model_or_see_its_settings(home):
     with visit(home, read_only=True) as visitor:
         assert not visitor.post("/training/current", data={"model": "first"}).is_success
         assert not visitor.get("/training/adopt?model=first").is_success
-        assert "Make current</button>" not in visitor.read("/training")
+        assert not visitor.get("/training/current?model=first").is_success
+        assert "Make current…</button>" not in visitor.read("/training")
     assert nextscale.Project(home=home).current_model() == "last"
 
 
@@ -180,6 +181,9 @@ def test_a_model_is_chosen_and_its_chart_stays_in_a_browser(home, browser, serve
 
     browser.get(browser.current_url)
     click_button(browser, "Make current", "[data-model^='later/'] button")
+    sees(browser, ["will use last by default, instead of slow", S + "learning_rate", "1e-05", "0.0003"])
+    assert nextscale.Project(home=home).current_model() == "slow"
+    click_button(browser, "Make it current")
     wait_on_page(browser, lambda: read("[data-model]:has(.current) bdi") == ["last"], "`last` to be current")
     click_button(browser, "Adopt…", "[data-model^='later/'] button")
     sees(browser, ["Adopting changes 1 setting", S + "learning_rate", "1e-05", "0.0003"])

@@ -1,0 +1,181 @@
+"""A trial changes neither the recipe, nor the current model, nor what is stale, wherever it is launched."""
+
+import shutil
+from pathlib import Path
+
+import dagster as dg
+import pytest
+from selenium.webdriver import Keys
+from tests.pipelines.browser import browser as browser
+from tests.pipelines.browser import click as click_button
+from tests.pipelines.browser import sees, wait_on_page
+from tests.pipelines.cli.conftest import in_process as in_process
+from tests.pipelines.cli.test_cli_training_life import S
+from tests.pipelines.pages.served import serve_pages as serve_pages
+from tests.pipelines.pages.test_pages import visit
+from tests.pipelines.pages.test_sweeps import click as click
+from tests.pipelines.pages.test_sweeps import trained as trained
+
+import nextscale
+from nextscale.assets.execution import build as steps
+from nextscale.assets.planner.plan import statuses
+from nextscale.assets.planner.staleness_check import UP_TO_DATE, update_staleness_checks
+from nextscale.pipelines.build_definitions import build_definitions
+from nextscale.pipelines.project import project_from_environment
+from nextscale.pipelines.workspace.home import resume
+from nextscale.pipelines.workspace.models.experiments import is_experiment
+from nextscale.pipelines.workspace.models.resolve import find_stored
+from nextscale.pipelines.workspace.recipes.drafting import begin
+
+pytestmark = pytest.mark.usefixtures("ray_session")
+
+EVALUATED = ["evaluation.stages=[finetune]", "evaluation.prompts=[a ring]", "evaluation.samples_per_prompt=1"]
+TRAINING = dg.AssetKey(["training", "finetune"])
+
+
+@pytest.fixture
+def home(trained, tmp_path):
+    return str(shutil.copytree(trained, tmp_path / "home", symlinks=True))
+
+
+@pytest.fixture
+def launchpad(home, monkeypatch):
+    """`launchpad(job, **config)` runs a Dagster job, with settings for the training of `finetune`."""
+    monkeypatch.setenv("NEXTSCALE_HOME", home)
+    monkeypatch.setenv("NEXTSCALE_RECIPE", f"{home}/recipes/current.yaml")
+
+    def launch(job="train_finetune", **config):
+        found = build_definitions(project_from_environment).resolve_job_def(job)
+        with resume(home).open_instance() as instance:
+            given = {"ops": {"training__finetune": {"config": config}}} if config else None
+            found.execute_in_process(given, instance)
+
+    return launch
+
+
+def read_state(home):
+    """Return the stored recipe, the current model, and each output's state with its reason."""
+    workspace = resume(home)
+    states = [(one.asset, one.state, one.why, one.earlier) for one in workspace.statuses()]
+    with workspace.open_instance() as instance:  # The web UI asks Dagster, and `status` reads its files.
+        assert states == [
+            (one.asset, one.state, one.why, one.earlier) for one in statuses(workspace.project(), instance)
+        ]
+    return (
+        Path(home, "recipes/current.yaml").read_bytes(),
+        nextscale.Project(home=home).current_model(),
+        states,
+    )
+
+
+def list_outputs(home):
+    return {path: path.stat().st_mtime_ns for path in Path(home).rglob("manifest.parquet")}
+
+
+def test_a_trial_from_any_surface_changes_nothing_even_while_it_runs(
+    home, click, in_process, launchpad, monkeypatch
+):
+    nextscale.Project(home=home).adopt("first", keep_settings=True)
+    begin(home, None, [*EVALUATED, "stages.later.steps=1"])
+    before = read_state(home)
+    assert {state for _, state, _, _ in before[2]} == {"fresh", "stale", "missing"}
+
+    # Each surface evaluates after it has trained, so some step starts after the trial's model was recorded.
+    during, materialize = [], steps._materialize
+    monkeypatch.setattr(
+        steps, "_materialize", lambda *given: during.append(read_state(home)) or materialize(*given)
+    )
+    surfaces = {
+        "form": lambda: click("/training/launch", {"stage": "finetune", "steps": "1", "name": "form"}),
+        "launchpad": lambda: launchpad(steps=2, mixture={"t2i": 3.0}, name="launchpad", note="<b>two</b>"),
+        "command": lambda: in_process(
+            "run",
+            "--experiment",
+            f"--set={S}learning_rate=0",
+            "--name=command",
+            "--select=evaluation/finetune/*",
+        ),
+        "python": lambda: nextscale.Project(None, home, [S + "learning_rate=1e-5"]).build(
+            "evaluation/finetune/*", name="python", experiment=True
+        ),
+    }
+    for name, launch in surfaces.items():
+        during.clear()
+        launch()
+        assert is_experiment(find_stored(name, home, None))
+        assert len(during) >= 2
+        assert [*during, read_state(home)] == [before] * (len(during) + 1), name
+    assert find_stored("launchpad", home, None).label.note == "<b>two</b>"
+
+    launchpad(steps=2, mixture={"t2i": 3.0}, adopt=True)
+    assert resume(home).recipe.stages["finetune"].steps == 2
+    assert read_state(home)[0] != before[0]
+
+
+def test_dagster_builds_nothing_for_an_asset_that_only_it_calls_unsynced(home, launchpad):
+    def read_dagster():
+        with resume(home).open_instance() as instance:
+            update_staleness_checks(resume(home).project(), instance)
+            key = dg.AssetCheckKey(TRAINING, UP_TO_DATE)
+            check = instance.event_log_storage.get_latest_asset_check_execution_by_key([key])[key]
+            tags = instance.get_latest_materialization_event(TRAINING).asset_materialization.tags
+        return tags["dagster/code_version"], check.evaluation
+
+    own, _ = read_dagster()
+    launchpad(steps=1)
+    tried, check = read_dagster()
+    assert tried != own, "Dagster compares this version with the definition's"
+    assert check.passed
+    assert "is a trial's" in check.description
+    outputs = list_outputs(home)
+    launchpad()
+    launchpad("train_later")
+    assert list_outputs(home) == outputs
+    version, check = read_dagster()
+    assert version == own
+    assert "trial" not in check.description
+
+
+def test_an_adopted_trial_becomes_stale_like_any_other_model(home, launchpad):
+    launchpad(steps=1, name="tried")
+    nextscale.Project(home=home).adopt("tried")
+    begin(home, None, [S + "steps=7"])
+    (status,) = (one for one in resume(home).statuses() if one.asset == "training/finetune")
+    assert (status.state, status.earlier) == ("stale", find_stored("tried", home, None).place.folder)
+
+
+def test_a_trial_can_skip_its_evaluation(home, click):
+    begin(home, None, EVALUATED)
+    form = {"stage": "finetune", "steps": "1"}
+    with visit(home) as visitor:
+        whole = visitor.read("/training/plan", **form)
+        quick = visitor.read("/training/plan", **form, skip_evaluation="on", timed="false")
+        assert visitor.read("/training/plan/time", **form) == " in about 1 min"
+    assert "evaluation/finetune/fixed_prompts in about 1 min." in whole
+    assert "evaluation/" not in quick
+    assert "estimating the time" in quick
+    assert click("/training/launch", form | {"skip_evaluation": "on"}) == [0]
+    assert not Path(home, "evals/finetune").exists()
+    assert click("/training/launch", form) == [0]
+    assert Path(home, "evals/finetune").exists()
+
+
+def test_a_quick_trial_is_compared_after_six_clicks(home, browser, serve_pages):
+    def press(selector):
+        script = "const found = document.querySelector(arguments[0]); found?.click(); return Boolean(found)"
+        wait_on_page(browser, lambda: browser.execute_script(script, selector), selector)
+
+    name = "<i>quick<i>"
+    browser.get(serve_pages(home))
+    press("#top a[href='/training']")
+    sees(browser, ["This training exists already"])
+    steps_field = browser.find_element("name", "steps")  # This field and the name take a click each.
+    steps_field.send_keys(Keys.CONTROL, "a", Keys.NULL, "1")
+    browser.find_element("name", "name").send_keys(name, "\t", "one step")
+    press("#skip-evaluation")
+    sees(browser, ["Builds training/later in about 1 min", "This is a trial"])
+    click_button(browser, "Launch")
+    sees(browser, [f"{name} ", "one step"])
+    press("[data-model^='later/'] [id^=compare-]")
+    sees(browser, ["Compare", "last", name, "stages.later.steps"])
+    assert nextscale.Project(home=home).current_model() == "last"
