@@ -49,6 +49,8 @@ LIMITS = {
         "records that a page loads": "pipelines.pages.common.snapshot:MOST_RECORDS",
         "images in the Generate page's history": f"{_GENERATE_PAGE}:MAX_HISTORY_IMAGES",
         "bytes of that history, with its input images": f"{_GENERATE_PAGE}:MAX_HISTORY_BYTES",
+        "generated images that wait for their page": "pipelines.pages.generate.resumable:MAX_RECORDINGS",
+        "seconds for which they wait": "pipelines.pages.generate.resumable:KEEP_SECONDS",
     },
 }
 """The constant that holds each limit, as `module:NAME`, by heading and by description."""
