@@ -133,3 +133,8 @@ async def _replay(recording: _Recording, send: Send) -> None:
         position += 1
     if recording.error:
         raise recording.error
+    # A cancelled response is incomplete, and another tab would take that for a lost server.
+    if not recording.messages:
+        await send({"type": "http.response.start", "status": 200, "headers": []})
+    if not recording.messages[1:] or recording.messages[-1].get("more_body"):
+        await send({"type": "http.response.body"})

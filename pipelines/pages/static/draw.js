@@ -192,7 +192,10 @@ $("#cancel").addEventListener("click", () => {
   }
 });
 
-imageHistory.listRequests().then((requests) => {
+// This event also follows Back, after which a page comes from the browser's cache without its connections.
+addEventListener("pageshow", async () => {
+  const stored = await imageHistory.listRequests();
+  const requests = stored.filter(({ key }) => ![...running.keys()].some((one) => one.key === key));
   if (requests.length) generate(requests, "Fetching the images that you started earlier…");
 });
 imageHistory.refresh();

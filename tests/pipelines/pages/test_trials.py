@@ -144,6 +144,22 @@ def test_an_adopted_trial_becomes_stale_like_any_other_model(home, launchpad):
     assert (status.state, status.earlier) == ("stale", find_stored("tried", home, None).place.folder)
 
 
+def test_a_launchpad_that_remembers_its_name_is_refused_before_it_trains(home, launchpad):
+    before, outputs = read_state(home), list_outputs(home)
+    with pytest.raises(dg.Failure, match="'first' is already the name of"):
+        launchpad(learning_rate=0.1, name="first")
+    assert (read_state(home), list_outputs(home)) == (before, outputs)
+
+
+def test_deleting_a_trials_run_changes_no_state(home, launchpad):
+    before = read_state(home)
+    launchpad(learning_rate=0.0)
+    launchpad(learning_rate=1e-5)
+    with resume(home).open_instance() as instance:
+        instance.delete_run(instance.get_runs(limit=1)[0].run_id)
+    assert read_state(home) == before
+
+
 def test_a_trial_can_skip_its_evaluation(home, click):
     begin(home, None, EVALUATED)
     form = {"stage": "finetune", "steps": "1"}
