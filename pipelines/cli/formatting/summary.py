@@ -156,7 +156,8 @@ def _print_variants(made: RunResult, stage: str) -> None:
     """Print a table with a row for each variant and the main metric of each asset of a training stage."""
     from nextscale.jobs.benchmarks.suite import OVERALL
     from nextscale.pipelines.workspace.home import Workspace
-    from nextscale.pipelines.workspace.models.comparison import Metric, compare
+    from nextscale.pipelines.workspace.models.compared_metrics import Metric
+    from nextscale.pipelines.workspace.models.comparison import compare
 
     found = compare(Workspace(made.home, made.recipe))
     main: dict[str, Metric] = {}

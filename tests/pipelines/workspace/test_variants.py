@@ -16,7 +16,7 @@ from nextscale.pipelines.cli.plan import plan
 from nextscale.pipelines.cli.run import run as run_command
 from nextscale.pipelines.cli.status import status
 from nextscale.pipelines.workspace.home import resume
-from nextscale.pipelines.workspace.models.comparison import Metric, SeedValues
+from nextscale.pipelines.workspace.models.compared_metrics import Metric, SeedValues
 from nextscale.pipelines.workspace.recipes.drafting import begin, draft
 from nextscale.pipelines.workspace.recipes.variants import differences, own_assets, runs_of
 
