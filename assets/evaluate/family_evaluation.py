@@ -13,8 +13,10 @@ from nextscale.infra.families import TEXT_ONLY
 from nextscale.infra.job import Resources
 from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.evaluate.families.settings import FamilyEvaluationSettings
+from nextscale.jobs.evaluate.families.settings import FamilyEvaluation, FamilyEvaluationSettings
 from nextscale.jobs.train.settings import HOW_IT_RUNS, TrainSettings
+
+JOB = "nextscale.jobs.evaluate.families.run:run"
 
 
 def assets(recipe: Recipe, stage: str, tokens: Sequence[JobAsset]) -> list[JobAsset]:
@@ -22,35 +24,40 @@ def assets(recipe: Recipe, stage: str, tokens: Sequence[JobAsset]) -> list[JobAs
     section = recipe.family_evaluation
     if section is None or stage != list(recipe.stages)[-1]:
         return []
-    mixed, first = tokens_read(recipe, stage, tokens), _lineage(recipe, stage)[-1]
+    mixed = tokens_read(recipe, stage, tokens)
+    datasets = [asset.inputs[0] for asset in tokens if asset.key in mixed]
+    return [build_asset(recipe, section, stage, stage, datasets)]
+
+
+def build_asset(
+    recipe: Recipe, section: FamilyEvaluation, training: str, stage: str, datasets: list[str]
+) -> JobAsset:
+    """Build the asset that evaluates the model of `training` on the held-out documents of `stage`.
+
+    The two names differ only for GRPO, which has no packs. `datasets` has the keys of the stage's curated
+    datasets.
+    """
+    first = _lineage(recipe, stage)[-1]
     settings = FamilyEvaluationSettings(
         family_evaluation=section,
         sampling=recipe.evaluation.sampling,
         level=recipe.levels[recipe.stages[stage].level],
         first=TrainSettings(stage_name=first, stage=recipe.stages[first], model=recipe.model),
         training_seed=recipe.training_seed,
-        datasets=[asset.inputs[0] for asset in tokens if asset.key in mixed],
+        datasets=datasets,
     )
-    return [
-        JobAsset(
-            key=f"evaluation/{stage}/families",
-            group="evaluation",
-            job="nextscale.jobs.evaluate.families.run:run",
-            area=f"evals/{stage}/families",
-            inputs=(
-                f"training/{stage}",
-                f"packs/{stage}",
-                TOKENIZER,
-                "tokenizer/decoder",
-                *settings.datasets,
-            ),
-            settings=lambda _recipe, _: settings,
-            description=f"The held-out loss and examples of each family after stage {stage}.",
-            checks=(_LEARNT,),
-            thresholds={"first": {"stage": HOW_IT_RUNS}},
-            resources=Resources(gpus=GPUS[recipe.device], without_workers=True),
-        )
-    ]
+    return JobAsset(
+        key=f"evaluation/{training}/families",
+        group="evaluation",
+        job=JOB,
+        area=f"evals/{training}/families",
+        inputs=(f"training/{training}", f"packs/{stage}", TOKENIZER, "tokenizer/decoder", *datasets),
+        settings=lambda _recipe, _: settings,
+        description=f"The held-out loss and examples of each family after stage {training}.",
+        checks=(_LEARNT,),
+        thresholds={"first": {"stage": HOW_IT_RUNS}},
+        resources=Resources(gpus=GPUS[recipe.device], without_workers=True),
+    )
 
 
 def _check_learnt(output: Published) -> Verdict:

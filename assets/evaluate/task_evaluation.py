@@ -16,12 +16,15 @@ _STANDARD_ERRORS = 2.0
 """The number of standard errors by which a task's accuracy must fall for the check to warn."""
 
 
-def assets(recipe: Recipe) -> list[JobAsset]:
-    """Return the asset `evaluation/<last training>/tasks`, or an empty list if the recipe has none."""
+def assets(recipe: Recipe, training: str | None = None) -> list[JobAsset]:
+    """Return the asset `evaluation/<training>/tasks`, or an empty list if the recipe scores no tasks.
+
+    By default, `training` is the recipe's last training.
+    """
     if recipe.task_evaluation is None or not recipe.stages:
         return []
-    last = recipe.trainings[-1]
-    first = _lineage(recipe, list(recipe.stages)[-1])[-1]
+    last = training or recipe.trainings[-1]
+    first = _lineage(recipe, last if last in recipe.stages else list(recipe.stages)[-1])[-1]
     settings = TaskEvaluationSettings(
         task_evaluation=recipe.task_evaluation,
         sampling=recipe.evaluation.sampling,

@@ -11,6 +11,7 @@ from functools import lru_cache, partial
 from graphlib import TopologicalSorter
 
 from nextscale.assets.compat.legacy_outputs import find_legacy_recipe, is_stand_in
+from nextscale.assets.evaluate import family_evaluation
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.corrections import with_corrections
 from nextscale.assets.home.history import removed_packs
@@ -212,6 +213,10 @@ class _Finder:
             "training": ("training", (f"packs/{name}", "tokenizer/joint")),
             "evaluation": ("evaluation", (f"training/{name.partition('/')[0]}",)),
         }.get(kind, (kind, ()))
+        if kind == "evaluation" and area == f"evals/{name}" and name.endswith("/families"):
+            # `compare --evaluate` builds this for any model. A purge finds it by its job and its inputs.
+            own = replace(self._assets[0], job=family_evaluation.JOB, partitioning="none")
+            return replace(own, key=key, group=group, area=area, inputs=inputs, tokens="")
         if not area.startswith("curated/"):
             return replace(self._assets[0], key=key, group=group, area=area, inputs=inputs, tokens="")
         manifest = self._project.find_manifest(folder)

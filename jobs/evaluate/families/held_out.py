@@ -15,7 +15,7 @@ import pyarrow.compute as pc
 from nextscale.infra.families import FAMILIES
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import Document, Segment
-from nextscale.infra.outputs.manifest import read_manifest, read_table
+from nextscale.infra.outputs.manifest import digest, read_manifest, read_table
 from nextscale.jobs.common.formats.curated_tars import Media, captioned_units
 from nextscale.jobs.common.formats.schemas import SegmentTokens, from_row
 from nextscale.jobs.common.formats.sequences import to_parts
@@ -48,6 +48,15 @@ class Example:
         """The images before the target."""
         return [part for part in self.context if isinstance(part, ImagePart)]
 
+    @property
+    def content_hash(self) -> str:
+        """A hash of the id, the texts and the image sizes. The id alone misses a corrected caption."""
+        parts = [
+            one.schedule.tokens if isinstance(one, ImagePart) else list(map(int, one.ids))
+            for one in self.parts
+        ]
+        return digest([self.sample_id, parts])[:16]
+
     def with_inputs_of(self, other: Example) -> Example:
         """Return the example with another's input images in place of its own. The texts stay."""
         images = cycle(other.inputs)
@@ -79,11 +88,13 @@ def read_held_out(packs: str, limit: int) -> dict[str, list[Example]]:
     found = defaultdict[str, list[Example]](list)
     for example in _iter_examples(packs, "data/held-out-"):
         found[example.family].append(example)
-    return {
-        family: sorted(found[family], key=lambda one: one.sample_id)[:limit]
-        for family in FAMILIES
-        if found[family]
-    }
+        if len(found[example.family]) >= 2 * limit:  # A large dataset holds out more than fits into memory.
+            found[example.family] = _select_first(found[example.family], limit)
+    return {family: _select_first(found[family], limit) for family in FAMILIES if found[family]}
+
+
+def _select_first(examples: Sequence[Example], limit: int) -> list[Example]:
+    return sorted(examples, key=lambda one: one.sample_id)[:limit]
 
 
 def find_trained_example(packs: str, family: str) -> Example | None:

@@ -58,6 +58,8 @@ _LOSSES_SCHEMA = pa.schema(
         ("family", pa.string()),
         ("tokens", pa.int64()),
         *((name, pa.float64()) for name in ("loss_at_start", "loss", "own_inputs", "shuffled_inputs")),
+        ("content_hash", pa.string()),
+        ("origin", pa.string()),
     ]
 )
 
@@ -104,7 +106,8 @@ class _Evaluator:
 
     def __init__(self, spec: JobSpec[FamilyEvaluationSettings]) -> None:
         self._spec, self._output, self._stage = spec, Output(spec.output), spec.asset.split("/")[1]
-        self.packs = only_input(spec, f"packs/{self._stage}")
+        # GRPO has no packs, so its model is evaluated on the packs of the stage that it started from.
+        self.packs = only_input(spec, next(key for key in spec.inputs if key.startswith("packs/")))
 
     @cached_property
     def _generator(self) -> Generator:
@@ -141,6 +144,7 @@ class _Evaluator:
         for (example, other), (first, _), (loss, tokens) in zip(pairs, at_start, now, strict=True):
             row: Row = {"example": format_id(example.sample_id), "family": family}
             row |= {"loss_at_start": first, "loss": loss, "tokens": tokens}
+            row |= {"content_hash": example.content_hash, "origin": f"{min(example.origins):016x}"}
             if other:
                 row["own_inputs"], row["shuffled_inputs"] = next(targets), next(targets)
             rows.append(row)
