@@ -45,6 +45,7 @@ from nextscale.pipelines.pages.site import Here, Site, refuse_switch
 from nextscale.pipelines.pages.training import (
     benchmarks,
     charts,
+    compare_families,
     compare_page,
     data_changes,
     launch,
@@ -118,6 +119,7 @@ def create_app(site: Site) -> ASGIApp:
         charts,
         schedules,
         compare_page,
+        compare_families,
         data_changes,
         benchmarks,
         review,

@@ -11,6 +11,8 @@ from nextscale.pipelines.pages.common.chart_lock import CHART_LOCK
 from nextscale.pipelines.pages.common.home_models import find_home_model, open_for_request
 from nextscale.pipelines.pages.site import Here, Site
 from nextscale.pipelines.pages.training.charts import describe_comparison
+from nextscale.pipelines.pages.training.compare_families import Models, link_image, read_evaluating
+from nextscale.pipelines.workspace.models import family_comparison
 from nextscale.pipelines.workspace.models.comparison import Comparison, compare
 from nextscale.pipelines.workspace.models.resolve import stored_models
 from nextscale.pipelines.workspace.models.run_metrics import Curve
@@ -21,14 +23,14 @@ _PROMPTS = 8
 LATEST = 6
 """The number of models that the page compares if none are named."""
 
-Models = Annotated[tuple[str, ...], Query(alias="model", max_length=20)]
-
 routes = APIRouter()
 
 
 @routes.get("/variants")
 def variants(site: Here, models: Models = ()) -> Response:
     """Render the Compare page, with the differing settings, final metrics, training curves and samples."""
+    # The queue is read first, so that an evaluation that ends meanwhile makes the page load again.
+    requests = site.commands.queue.read_or_empty()
     # Drop the cached comparison, because a running training has new curves.
     site.home.look().comparisons.pop(models, None)
     found = _comparison(site, models)
@@ -44,7 +46,18 @@ def variants(site: Here, models: Models = ()) -> Response:
         else {}
     )
     prompts = prompts[:: len(prompts) // _PROMPTS or 1][:_PROMPTS]
-    return site.page("variants", found=found, models=models, prompts=prompts, charts=charts)
+    lacking = [found.variants[title].models[0] for title in found.computable] if found else []
+    return site.page(
+        "variants",
+        found=found,
+        models=models,
+        prompts=prompts,
+        charts=charts,
+        evaluating=read_evaluating(site, lacking, requests),
+        link_image=link_image,
+        how_to_read=family_comparison.HOW_TO_READ,
+        measures=family_comparison.MEASURES,
+    )
 
 
 @routes.get("/variants/curve")

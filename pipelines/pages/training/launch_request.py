@@ -41,12 +41,15 @@ class Hyperparameters(BaseModel, frozen=True, extra="forbid"):
 
 
 class LaunchRequest(BaseModel, extra="forbid"):
-    """A request to train a stage, continue or adopt a model, build assets, or forget a record."""
+    """A request to train a stage, continue, adopt or evaluate models, build assets, or forget a record."""
 
     id: str = Field(default_factory=lambda: secrets.token_hex(8), pattern="^[0-9a-f]{16}$")
-    action: Literal["train", "continue", "adopt", "build", "forget"]
+    action: Literal["train", "continue", "adopt", "build", "forget", "evaluate"]
     target: str
-    """The stage to train, the model, the asset to build (empty for all), or the sample id."""
+    """The stage to train, the model, the asset to build (empty for all), or the sample id.
+
+    The models to evaluate are separated by a comma and a space.
+    """
     recipe: Annotated[str, Field(pattern="^[0-9a-f]{16}$")] | None = None
     """The id of the recipe that the home had when a training was requested, and on top of which it runs."""
     adopts: bool = False
@@ -78,6 +81,9 @@ def prepare_command(home: str, request: LaunchRequest) -> list[str]:
     if request.action == "build":
         return ["run", *[f"--select={request.target}"] * bool(request.target)]
     workspace, mode = resume(home), "--adopt" if request.adopts else "--experiment"
+    if request.action == "evaluate":
+        models = (find_home_model(workspace, name, finished=False) for name in request.target.split(", "))
+        return ["compare", *(one.name for one in models), "--evaluate"]
     if request.action == "adopt":
         return ["adopt", find_home_model(workspace, request.target, finished=False).name]
     if request.action == "continue":

@@ -50,7 +50,7 @@ class Row:
             "model": self.title.casefold(),
             "state": self.state,
             "step": self.step,
-            "loss": self.losses.training,
+            "loss": None if self.losses.is_too_short else self.losses.training,
             "held-out loss": self.losses.held_out,
             "date": self.model.date.timestamp(),
         }

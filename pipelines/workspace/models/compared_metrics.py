@@ -57,15 +57,19 @@ class Metric:
     baseline: str = BASELINE
     incomparable: frozenset[str] = frozenset()
     """The variants that measured the metric on other documents, or in another way, than the baseline."""
+    too_short: frozenset[str] = frozenset()
+    """The models whose value is a training loss over too few batches to be compared."""
 
     def difference(self, variant: str) -> SeedValues | None:
         """Return a variant's per-seed differences from the baseline.
 
-        The result is None for the baseline itself, if either lacks the metric, or if they are incomparable.
+        The result is None for the baseline itself, if either lacks the metric, if they are incomparable, or
+        if either training is too short.
         """
         if (
             variant in (self.baseline, *self.incomparable)
             or not {variant, self.baseline} <= self.samples.keys()
+            or self.too_short & {variant, self.baseline}
         ):
             return None
         return self.samples[variant].minus(self.samples[self.baseline])
@@ -86,6 +90,8 @@ class Metric:
 
         The parentheses hold the 95% interval, and the asterisk marks an interval that excludes 0.
         """
+        if variant in self.too_short:
+            return "too few steps"
         if (found := self.difference(variant)) is None:
             return "not comparable" if variant in self.incomparable else ""
         if not any(found.values.values()):

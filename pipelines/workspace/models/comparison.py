@@ -1,6 +1,7 @@
 """Compare the variants of a recipe, or any stored models, for `nextscale compare` and the web UI.
 
 A comparison lists the settings that differ, and each metric's mean and standard deviation across seeds.
+Stored models are also compared family by family, in `family_comparison.py`.
 """
 
 from __future__ import annotations
@@ -21,9 +22,16 @@ from nextscale.jobs.reinforce.settings import NAME as RL
 from nextscale.jobs.train.so_far import name_of, weights_name
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.models.compared_metrics import Metric, SeedValues
-from nextscale.pipelines.workspace.models.held_out_losses import compare_held_out
+from nextscale.pipelines.workspace.models.family_comparison import Family, compare_families
+from nextscale.pipelines.workspace.models.family_results import read_family_results
+from nextscale.pipelines.workspace.models.held_out_losses import compare_held_out, have_other_tokenizers
+from nextscale.pipelines.workspace.models.missing_evaluations import (
+    MissingEvaluation,
+    list_missing,
+    locate_evaluations,
+)
 from nextscale.pipelines.workspace.models.resolve import choose_model, expand_name, stored_models
-from nextscale.pipelines.workspace.models.run_metrics import Curve, curves_of, scores_of
+from nextscale.pipelines.workspace.models.run_metrics import FAMILY_CURVES, Curve, curves_of, scores_of
 from nextscale.pipelines.workspace.models.series import FINAL_VALUES
 from nextscale.pipelines.workspace.models.stored_model import StoredModel
 from nextscale.pipelines.workspace.recipes.variants import differences, runs_of
@@ -46,6 +54,10 @@ class Variant:
     """The name of the last finished model for each seed, in the form that `--model` accepts."""
     steps: list[tuple[str, int]] = field(default_factory=list)
     """For a stored model: the stage and the steps of each training that led to it, earliest first."""
+    name: str = ""
+    """For a stored model: the name that a user gave to it, with any `@<step>`."""
+    note: str = ""
+    """For a stored model: the user's note."""
 
     @property
     def described_steps(self) -> str:
@@ -94,6 +106,17 @@ class Comparison:
     """The sources of the training curves, indexed by asset key and curve name."""
     notes: list[str] = field(default_factory=list)
     """The sentences that say why some held-out losses are not comparable."""
+    families: dict[str, Family] = field(default_factory=dict)
+    """For stored models: each family's metrics and examples."""
+    result_folders: dict[str, str] = field(default_factory=dict)
+    """For stored models: the folder of the family evaluation, by model."""
+    missing: dict[str, list[MissingEvaluation]] = field(default_factory=dict)
+    """For stored models: the evaluations that each model lacks. Complete models are left out."""
+
+    @property
+    def computable(self) -> list[str]:
+        """The models that lack an evaluation which can be computed."""
+        return [name for name, some in self.missing.items() if not all(one.obstacle for one in some)]
 
     @property
     def how_to_read(self) -> str:
@@ -120,7 +143,14 @@ class Comparison:
                 for variant, sample in one.samples.items()
             }
         variants = {name: vars(one) for name, one in self.variants.items()}
-        return {"seeds": self.seeds, "variants": variants, "metrics": dict(metrics), "notes": self.notes}
+        return {
+            "seeds": self.seeds,
+            "variants": variants,
+            "metrics": dict(metrics),
+            "notes": self.notes,
+            "families": {name: one.as_json() for name, one in self.families.items()},
+            "missing": {name: [vars(one) for one in some] for name, some in self.missing.items()},
+        }
 
 
 def compare(workspace: Workspace, models: Sequence[str] = (), *, with_curves: bool = True) -> Comparison:
@@ -135,9 +165,7 @@ def compare(workspace: Workspace, models: Sequence[str] = (), *, with_curves: bo
     """
     if workspace.recipe.has_several_runs and not models:
         return _of_variants(workspace, with_curves)
-    found = [choose_model(workspace, name, None, finished=False) for name in models] or stored_models(
-        workspace
-    )
+    found = choose_models(workspace, models)
     if len(found) < 2 and not models:
         fix = "Train again with other settings, or add `variants` or `seeds`: docs/reference/evaluation.md"
         raise UserError("the home has nothing to compare", workspace.home, fix)
@@ -145,18 +173,52 @@ def compare(workspace: Workspace, models: Sequence[str] = (), *, with_curves: bo
     # model would change the keys that a script reads.
     by_label = {index for index, name in enumerate(models) if expand_name(workspace.home, name) != name}
     titles = [one.title if index in by_label else one.name for index, one in enumerate(found)]
-    results, variants, samples = _Results(titles[0], with_curves), {}, {}
-    for title, model in zip(titles, found, strict=True):
-        changes = _compare_settings(found[0], model)
+    return _of_models(dict(zip(titles, found, strict=True)), with_curves)
+
+
+def choose_models(workspace: Workspace, names: Sequence[str]) -> list[StoredModel]:
+    """Return the named models of a home, finished or not. Without names, return all its models."""
+    return [choose_model(workspace, name, None, finished=False) for name in names] or stored_models(workspace)
+
+
+def _of_models(models: dict[str, StoredModel], with_curves: bool) -> Comparison:
+    """Compare stored models, which are given by their titles, with the baseline first."""
+    baseline, first = next(iter(models.items()))
+    results, variants, samples, by_family, missing = _Results(baseline, with_curves), {}, {}, {}, {}
+    for title, model in models.items():
+        changes, steps = _compare_settings(first, model), _count_steps(model)
         finished = [0] if model.place.manifest or model.step else []
-        variants[title] = Variant(changes, finished, {0: model.name}, _count_steps(model))
+        given_name = model.title if model.label.name else ""
+        variants[title] = Variant(changes, finished, {0: model.name}, steps, given_name, model.label.note)
+        evaluations = locate_evaluations(model)
         results.add(title, 0, "training", model.place, model.recipe, max(model.step, default=None))
         for name in dict.fromkeys(("fixed_prompts", "metrics", "rewards", *model.recipe.benchmarks)):
-            if place := model.evaluated(name):
+            if place := evaluations[name] if name in evaluations else model.evaluated(name):
                 results.add(title, 0, f"evaluation/{name}", place, model.recipe)
         samples[title] = model.samples()
-    metrics, notes = _match_held_out(results.metrics(), dict(zip(titles, found, strict=True)))
-    return Comparison([0], variants, metrics, results.curves, samples, True, results.sources, notes)
+        by_family[title] = read_family_results(model, evaluations)
+        missing[title] = list_missing(model, evaluations)
+    # A training measures each family's loss on augmented images. The family evaluation's loss replaces it.
+    metrics = [
+        replace(one, too_short=frozenset(results.too_short[one.name]))
+        for one in results.metrics()
+        if one.name not in FAMILY_CURVES.values()
+    ]
+    metrics, notes = _match_held_out(metrics, models)
+    other_tokenizers = [title for title, model in models.items() if have_other_tokenizers(first, model)]
+    return Comparison(
+        [0],
+        variants,
+        metrics,
+        results.curves,
+        samples,
+        of_models=True,
+        curve_sources=results.sources,
+        notes=notes,
+        families=compare_families(by_family, other_tokenizers),
+        result_folders={title: one.folder for title, one in by_family.items() if one.folder},
+        missing={title: some for title, some in missing.items() if some},
+    )
 
 
 def _match_held_out(metrics: list[Metric], models: dict[str, StoredModel]) -> tuple[list[Metric], list[str]]:
@@ -266,6 +328,8 @@ class _Results:
         self._measured: dict[str, dict[str, dict[str, dict[int, tuple[Place, float]]]]] = _nested(3)
         self.curves: dict[str, dict[str, dict[str, dict[int, Curve]]]] = _nested(3)
         self.sources: dict[str, dict[str, list[CurveSource]]] = defaultdict(lambda: defaultdict(list))
+        self.too_short: dict[str, set[str]] = defaultdict(set)
+        """The variants whose training loss is the mean of too few batches, by the curve's name."""
 
     def add(
         self, variant: str, seed: int, key: str, place: Place, recipe: Recipe, step: int | None = None
@@ -276,6 +340,8 @@ class _Results:
             if self._with_curves:
                 self.curves[key][name][variant][seed] = one.to_dict()
             self.sources[key][name].append(CurveSource(variant, seed, place.folder, one.name, step))
+            if one.is_too_short and not one.name.startswith("reward/"):
+                self.too_short[name].add(variant)
         final_values = {name: one.final_value for name, one in curves.items()}
         for name, value in (final_values | scores_of(place, recipe.benchmarks)).items():
             self._measured[key][name][variant][seed] = place, value

@@ -3,32 +3,41 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from pathlib import Path
 
 from nextscale.assets.execution.build import spec_of
 from nextscale.assets.execution.cpu_fallback import run_with_fallback
 from nextscale.assets.execution.plugin_check import require_trusted_plugins
 from nextscale.assets.graph import job_assets
+from nextscale.assets.home import running_jobs
 from nextscale.assets.home.history.origins import record, remember
 from nextscale.assets.home.locate import Locator, Place
-from nextscale.assets.home.project import Watch
+from nextscale.assets.home.project import Project, Watch
+from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.planner.captionless import drop_captionless
 from nextscale.assets.planner.grouping import stage_of
 from nextscale.assets.planner.plan import StageResult
+from nextscale.infra.config.settings import dagster_home
 from nextscale.infra.errors import UserError
-from nextscale.infra.outputs.manifest import input_hashes
+from nextscale.infra.launching.job_progress import JobProgress
+from nextscale.infra.launching.launch import submission_id
+from nextscale.infra.outputs.manifest import find_manifest, input_hashes
 from nextscale.infra.plugins.archive import archive_plugins
+from nextscale.infra.system.alive import in_turn
 from nextscale.jobs.common.fingerprints.pins import pin, revisions
 from nextscale.jobs.ingest.sources.discover import is_left_out
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.models.stored_model import StoredModel
 
 
-def evaluate_model(model: StoredModel, watch: Watch, benchmarks: bool) -> Iterator[StageResult]:
+def evaluate_model(
+    model: StoredModel, watch: Watch, benchmarks: bool, only: Collection[str] | None = None
+) -> Iterator[StageResult]:
     """Run a stored model's evaluations, or reuse their outputs, and yield the result of each.
 
     The evaluations are the samples for the fixed prompts, the metrics and, if `benchmarks` is set, the
-    benchmarks.
+    benchmarks. `only` limits them to those with these names, such as `metrics`.
 
     Raises:
         UserError: an input is missing, or a job fails.
@@ -51,16 +60,40 @@ def evaluate_model(model: StoredModel, watch: Watch, benchmarks: bool) -> Iterat
         is_own = stage_of(asset) == model.stage and asset.group in ("evaluation", "benchmarks" * benchmarks)
         if not (is_own or (benchmarks and asset.key.startswith("prompts/") and not folders[asset.key])):
             continue
+        if only is not None and asset.key.rpartition("/")[2] not in only:
+            continue
         if missing := next((key for key in asset.inputs if not folders[key] and key not in empty), None):
             raise UserError(f"it needs {missing}", asset.key, f"Run its recipe with --select {missing} first")
-        inputs, settings = {key: folders[key] for key in asset.inputs}, asset.settings(project.recipe, None)
-        fingerprint = asset.fingerprint(project.recipe, None, input_hashes(inputs))
-        place = Place(asset, None, asset.folder(home, None, fingerprint), fingerprint, inputs)
-        if (manifest := place.manifest) is None:
-            pin(home, settings)
-            require_trusted_plugins(project, settings)
-            record(project, place, revisions(home, settings))
-            spec = archive_plugins(home, spec_of(place, project))
-            manifest = run_with_fallback(project, asset.job, spec, watch(asset.key, None))
-        folders[asset.key] = [place.folder]
-        yield StageResult(asset.key, None, manifest.counts, 0.0, place.manifest is not None, place.folder)
+        result = run_evaluation(project, asset, folders, watch)
+        folders[asset.key] = [result.folder]
+        yield result
+
+
+def run_evaluation(
+    project: Project, asset: JobAsset, folders: Mapping[str, Sequence[str]], watch: Watch
+) -> StageResult:
+    """Build one evaluation outside Dagster, or reuse its output. `folders` has its inputs by asset key.
+
+    While the job runs, `nextscale status` and the web UI show its progress.
+
+    Raises:
+        UserError: the job fails.
+    """
+    home, settings = project.home, asset.settings(project.recipe, None)
+    inputs = {key: list(folders[key]) for key in asset.inputs}
+    fingerprint = asset.fingerprint(project.recipe, None, input_hashes(inputs))
+    place = Place(asset, None, asset.folder(home, None, fingerprint), fingerprint, inputs)
+    if manifest := place.manifest:
+        return StageResult(asset.key, None, manifest.counts, 0.0, True, place.folder)
+    pin(home, settings)
+    require_trusted_plugins(project, settings)
+    record(project, place, revisions(home, settings))
+    spec, report = archive_plugins(home, spec_of(place, project)), watch(asset.key, None)
+    progress = report if isinstance(report, JobProgress) else JobProgress()
+    lock = Path(dagster_home(home), running_jobs.FOLDER, submission_id(spec))
+    with (
+        in_turn(lock, lambda: report.log("another process is building this output; waiting")) as descriptor,
+        running_jobs.publishing_progress(descriptor, spec, progress),
+    ):
+        manifest = find_manifest(place.folder) or run_with_fallback(project, asset.job, spec, report)
+    return StageResult(asset.key, None, manifest.counts, 0.0, False, place.folder)

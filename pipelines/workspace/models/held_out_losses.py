@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 
 from nextscale.assets.home.history.removed_packs import is_removed
 from nextscale.infra.outputs.manifest import find_manifest
-from nextscale.pipelines.workspace.models.run_metrics import FAMILY_CURVES
 from nextscale.pipelines.workspace.models.series import HELD_OUT_LOSS, read_series
 from nextscale.pipelines.workspace.models.stored_model import StoredModel
 
@@ -40,11 +39,11 @@ def compare_held_out(first: StoredModel, second: StoredModel) -> HeldOutComparis
     """Find out whether two models' held-out losses are comparable, and else compute some that are."""
     from nextscale.jobs.train.document_losses import read_document_losses
 
-    models, every = (first, second), (*_RATIOS, *FAMILY_CURVES.values())
+    models, every = (first, second), tuple(_RATIOS)
     steps = [step for model in models if (step := _find_measured_step(model))]
     if len(steps) < 2:
         return HeldOutComparison()
-    if first.packs != second.packs and _identify_tokenizers(first) != _identify_tokenizers(second):
+    if have_other_tokenizers(first, second):
         return HeldOutComparison(
             every, "have different tokenizers, so their losses per token are not comparable"
         )
@@ -54,11 +53,7 @@ def compare_held_out(first: StoredModel, second: StoredModel) -> HeldOutComparis
     weighs_alike = _get_reweighting(first) == _get_reweighting(second)
     if (first.packs and first.packs == second.packs) or _have_same_documents(first, one, second, other):
         reason = "weight the scales differently, so only their image and text losses are comparable"
-        return (
-            HeldOutComparison()
-            if weighs_alike
-            else HeldOutComparison((_TOTAL, *FAMILY_CURVES.values()), reason)
-        )
+        return HeldOutComparison() if weighs_alike else HeldOutComparison((_TOTAL,), reason)
     if one is None or other is None:
         unknown = (first if one is None else second).title
         return HeldOutComparison(
@@ -77,6 +72,13 @@ def compare_held_out(first: StoredModel, second: StoredModel) -> HeldOutComparis
         f"hold out different documents ({len(one):,} and {len(other):,}), so they are compared on {count}"
     )
     return HeldOutComparison(every, reason, shared)
+
+
+def have_other_tokenizers(first: StoredModel, second: StoredModel) -> bool:
+    """Return whether two models have different image tokenizers or text tokenizers."""
+    if first.packs and first.packs == second.packs:
+        return False
+    return _identify_tokenizers(first) != _identify_tokenizers(second)
 
 
 def _find_measured_step(model: StoredModel) -> int | None:

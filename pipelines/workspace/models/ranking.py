@@ -20,13 +20,17 @@ class Losses:
 
     training: float | None
     held_out: float | None
+    is_too_short: bool = False
+    """Whether the training loss is the mean of too few batches to rank the model."""
 
 
 def read_losses(folder: str) -> Losses:
     """Read the final losses of the training in a folder, or its latest losses if it is unfinished."""
-    found = {name: one.final_value for name, one in read_series(folder, [LOSS, HELD_OUT_LOSS]).items()}
+    series = read_series(folder, [LOSS, HELD_OUT_LOSS])
+    found = {name: one.final_value for name, one in series.items()}
     is_reinforcement = run_of(folder).startswith(f"{RL}/")  # Its policy loss is not a log-likelihood.
-    return Losses(None if is_reinforcement else found.get(LOSS), found.get(HELD_OUT_LOSS))
+    training = None if is_reinforcement else found.get(LOSS)
+    return Losses(training, found.get(HELD_OUT_LOSS), training is not None and series[LOSS].is_too_short)
 
 
 def read_model_losses(model: StoredModel) -> Losses:

@@ -30,6 +30,9 @@ FINAL_VALUES = (
 )
 """The sentence that explains `Series.final_value` wherever such values are shown."""
 
+MIN_AVERAGED_STEPS = 5
+"""The number of steps below which a mean training loss says more about the batches than about the model."""
+
 _HUGE = 1e4
 
 _DERIVED = {"image": ("loss/scale_*", "tokens/scale_*"), "text": ("loss/text",)}
@@ -61,6 +64,11 @@ class Series:
         last = int(self.steps_N[-1])
         window = math.ceil(last / 10) if self.is_noisy else 1
         return float(self.values_N[self.steps_N > last - max(1, window)].mean())
+
+    @property
+    def is_too_short(self) -> bool:
+        """Whether `final_value` is the mean of so few batches that it must not rank a model."""
+        return self.is_noisy and math.ceil(self.steps_N[-1] / 10) < MIN_AVERAGED_STEPS
 
     def to_dict(self) -> dict[int, float]:
         """Return the values by step."""
