@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.system.terminal_text import printable
 from nextscale.pipelines.cli.arguments.options import HomeOption, JsonOption
 
 if TYPE_CHECKING:
@@ -100,7 +101,6 @@ def _evaluate_missing(models: Sequence[StoredModel]) -> list[str]:
 
 def _print_next_steps(found: Comparison, home: str, models: Sequence[str]) -> None:
     """Print what is missing from a comparison, and the command that computes it."""
-    from nextscale.infra.system.terminal_text import printable
     from nextscale.pipelines.api.suggested_commands import command
 
     for name, some in found.missing.items():
@@ -115,7 +115,6 @@ def _print_comparison(found: Comparison) -> None:
     """Print a table of the variants, then a table of metrics for each family and each asset."""
     from rich.markup import escape
 
-    from nextscale.infra.system.terminal_text import printable
     from nextscale.pipelines.api.console import make_console, start_table
 
     seeds, console = len(found.seeds), make_console()
@@ -163,5 +162,9 @@ def _print_families(found: Comparison) -> None:
                 cells = escape(name), f"{score.value:.3f}", f"{score.documents:,}", "\n".join(lines)
                 table.add_row("" if number else escape(metric.measure.name), *cells)
         make_console().print("", table)
+    if verdicts := [(name, *pair) for name in found.variants for pair in found.list_verdicts(name).items()]:
+        print()
+    for name, verdict, metrics in verdicts:
+        print(printable(f"{name} is {verdict}: {metrics}"))
     if found.families:
         print(f"\n{HOW_TO_READ}\n{MEASURES}")

@@ -28,7 +28,6 @@ from tests.unified_inputs import (
 from nextscale import load
 from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.jobs.common.media.tensors import to_tensor
-from nextscale.jobs.train.family_losses import read_family_curves
 from nextscale.pipelines.cli.main import main
 from nextscale.pipelines.pages.app import create_app, open_site
 from nextscale.pipelines.workspace.recipes.drafting import begin
@@ -126,16 +125,24 @@ def test_a_comparison_has_each_familys_loss_and_the_steps_of_all_stages(whole):
     found = json.loads(call(home, "compare", "--json", *models).stdout)
     small, large = found["variants"]
     assert found["variants"][large]["steps"] == [[stage, 6] for stage in STAGES]
-    (training,) = (home / "checkpoints").glob("**/pretrain_large/*")
-    curves = read_family_curves(str(training))
-    assert set(curves) == {*FOLDERS, "understanding"}
-    for family, curve in curves.items():
-        row = found["metrics"]["training"][f"held-out loss of {family}"]
-        assert row[large]["mean"] == curve[6]
-        # The stages have different levels, so their losses must not be subtracted.
-        assert small not in row or row[large]["difference"] is None
+    assert set(found["families"]) == {*FOLDERS, "understanding"}
+    for family, own in evaluation_of(home)[1].items():
+        assert found["families"][family]["held-out loss"][large]["value"] == pytest.approx(own["loss"])
+    assert list(found["missing"]) == [small]
     printed = " ".join(call(home, "compare", *models).stdout.split())
     assert "12 (pretrain_small 6," in printed
+
+
+def test_a_grpo_model_is_evaluated_on_the_documents_that_its_base_held_out(whole, tmp_path):
+    home = shutil.copytree(whole[0], tmp_path / "home", symlinks=True)
+    base, tuned = (
+        f"{stage}/{next((home / 'checkpoints' / stage).iterdir()).name[:8]}" for stage in (STAGES[-1], "rl")
+    )
+    found = json.loads(call(home, "compare", "--json", "--evaluate", base, tuned).stdout)
+    assert found["missing"] == {}
+    for metrics in found["families"].values():
+        losses = metrics["held-out loss"]
+        assert losses[tuned]["difference"]["documents"] == losses[base]["documents"]
 
 
 def test_the_tokenized_copy_is_the_input_after_encoding_and_decoding(whole, details):

@@ -2,16 +2,20 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator, Sequence
 from typing import Annotated
 
 from fastapi import APIRouter, HTTPException, Query, Response
+from fastapi.responses import StreamingResponse
 
+from nextscale.infra.errors import UserError, one_line
 from nextscale.infra.files import storage
 from nextscale.pipelines.pages.common.chart_lock import CHART_LOCK
 from nextscale.pipelines.pages.common.home_models import find_home_model, open_for_request
 from nextscale.pipelines.pages.site import Here, Site
 from nextscale.pipelines.pages.training.charts import describe_comparison
 from nextscale.pipelines.pages.training.compare_families import Models, link_image, read_evaluating
+from nextscale.pipelines.pages.training.launch_request import LaunchRequest
 from nextscale.pipelines.workspace.models import family_comparison
 from nextscale.pipelines.workspace.models.comparison import Comparison, compare
 from nextscale.pipelines.workspace.models.resolve import stored_models
@@ -28,11 +32,34 @@ routes = APIRouter()
 
 @routes.get("/variants")
 def variants(site: Here, models: Models = ()) -> Response:
-    """Render the Compare page, with the differing settings, final metrics, training curves and samples."""
+    """Send the Compare page: first its frame with a progress bar, and then the comparison.
+
+    Reading many models, or models in a bucket, can take seconds.
+    """
     # The queue is read first, so that an evaluation that ends meanwhile makes the page load again.
-    requests = site.commands.queue.read_or_empty()
-    # Drop the cached comparison, because a running training has new curves.
-    site.home.look().comparisons.pop(models, None)
+    requests, home = site.commands.queue.read_or_empty(), site.home.look()
+    home.comparisons.pop(models, None)  # A running training has new curves.
+    workspace = open_for_request(home)
+    for name in models:  # An unknown name must fail while the status can still say so.
+        find_home_model(workspace, name, finished=False)
+    start, end = bytes(site.page("variants").body).split(b"<!-- comparison -->")
+
+    def send() -> Iterator[bytes]:
+        yield start
+        try:
+            yield bytes(_render_comparison(site, models, requests).body)
+        except Exception as error:
+            site.home.distrust()  # A file may have been removed since the last snapshot.
+            yield bytes(site.page("error", message=one_line(error), whole=False).body)
+            if not isinstance(error, UserError):
+                raise
+        yield end
+
+    return StreamingResponse(send(), media_type="text/html")
+
+
+def _render_comparison(site: Site, models: tuple[str, ...], requests: Sequence[LaunchRequest]) -> Response:
+    """Render the differing settings, the metrics and results by family, the curves and the samples."""
     found = _comparison(site, models)
     prompts = (
         list(dict.fromkeys(prompt for some in found.samples.values() for prompt in some)) if found else []
@@ -48,7 +75,7 @@ def variants(site: Here, models: Models = ()) -> Response:
     prompts = prompts[:: len(prompts) // _PROMPTS or 1][:_PROMPTS]
     lacking = [found.variants[title].models[0] for title in found.computable] if found else []
     return site.page(
-        "variants",
+        "comparison",
         found=found,
         models=models,
         prompts=prompts,

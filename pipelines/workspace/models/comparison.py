@@ -22,7 +22,11 @@ from nextscale.jobs.reinforce.settings import NAME as RL
 from nextscale.jobs.train.so_far import name_of, weights_name
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.models.compared_metrics import Metric, SeedValues
-from nextscale.pipelines.workspace.models.family_comparison import Family, compare_families
+from nextscale.pipelines.workspace.models.family_comparison import (
+    Family,
+    compare_families,
+    summarise_verdicts,
+)
 from nextscale.pipelines.workspace.models.family_results import read_family_results
 from nextscale.pipelines.workspace.models.held_out_losses import compare_held_out, have_other_tokenizers
 from nextscale.pipelines.workspace.models.missing_evaluations import (
@@ -123,6 +127,10 @@ class Comparison:
         """The note below the tables that explains how to read their numbers."""
         of_models = "Differences are from the first model. Losses are in nats per token."
         return f"{of_models if self.of_models else HOW_TO_READ} {FINAL_VALUES}"
+
+    def list_verdicts(self, model: str) -> dict[str, str]:
+        """Return the families and metrics in which a model is better or worse than the baseline."""
+        return summarise_verdicts(self.families, model)
 
     def curves_by_variant(self, asset: str, name: str) -> dict[str, list[Curve]]:
         """Return one training curve, such as the loss, for each variant and each of its finished seeds."""

@@ -119,6 +119,27 @@ def compare_families(
     return {name: Family(metrics[name], examples[name]) for name in FAMILIES if name in metrics}
 
 
+def summarise_verdicts(families: Mapping[str, Family], model: str) -> dict[str, str]:
+    """Return the metrics in which a model is `better` and `worse`, as in `edit (held-out loss, similarity)`.
+
+    If there are none although some metrics could be judged, the only key is `within noise`.
+    """
+    found = defaultdict[str, dict[str, list[str]]](lambda: defaultdict(list))
+    for family, own in families.items():
+        for metric in (one for one in own.metrics if model in one.scores and not one.measure.is_diagnostic):
+            score = metric.scores[model]
+            if score.difference:
+                scope = f" on {score.difference.documents:,} shared" * bool(score.incomparable)
+                found[score.difference.verdict][family].append(metric.measure.name + scope)
+    clear = {
+        verdict: "; ".join(f"{family} ({', '.join(names)})" for family, names in found[verdict].items())
+        for verdict in ("better", "worse")
+        if verdict in found
+    }
+    is_judged = "within noise" in found or "same" in found
+    return clear or ({"within noise": "no comparable metric differs clearly"} if is_judged else {})
+
+
 def _score(measure: Measure, own: Observed, baseline: Observed | None, has_other_tokenizer: bool) -> Score:
     value, count = average(list(own.by_document.values())), len(own.by_document)
     if baseline is None:

@@ -36,10 +36,14 @@ class Measure:
     is_loss: bool = False
     """Whether the metric is in nats per token, and therefore depends on the tokenizers."""
     is_binary: bool = False
+    is_diagnostic: bool = False
+    """Whether the metric describes how the model works, and so is left out of the summary of its quality."""
 
 
 LOSS = Measure("held-out loss", "documents", lower_is_better=True, is_loss=True)
-_INPUT_USE = Measure("use of the input image", "documents", lower_is_better=False, is_loss=True)
+_INPUT_USE = Measure(
+    "use of the input image", "documents", lower_is_better=False, is_loss=True, is_diagnostic=True
+)
 _PIXEL_ERROR = Measure("pixel error", "results", lower_is_better=True)
 _SIMILARITY = Measure("similarity", "results", lower_is_better=False)
 

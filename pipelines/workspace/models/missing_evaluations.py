@@ -75,7 +75,10 @@ def compute_evaluation(model: StoredModel, name: str, report: Reporter) -> None:
     from nextscale.pipelines.workspace.models.evaluate_model import evaluate_model, run_evaluation
 
     if name not in (FAMILIES_EVALUATION, TASKS):
-        list(evaluate_model(model, lambda *_: report, benchmarks=False, only=[name]))
+        # The metrics read the same model's samples for the fixed prompts.
+        results = list(evaluate_model(model, lambda *_: report, False, only=["fixed_prompts", name]))
+        if not any(one.asset.endswith(f"/{name}") for one in results):
+            raise UserError("too few captioned images are left", _TITLES[name])
         return
     folders = {f"packs/{one.stage}": [one.packs] for one in model.trainings() if one.packs}
     folders |= {model.place.asset.key: [model.weights]}

@@ -150,9 +150,10 @@ def test_only_the_settings_that_a_model_was_trained_with_are_shown(visitor):
 
 def test_a_loss_is_the_same_on_every_page(visitor):
     table = measurements(find_stored("good", visitor.site.home.uri, None).place.folder)
-    for loss in (table["loss"][-1].as_py(), table["loss/held_out"][-1].as_py()):  # A tenth is one step.
-        for page in ("/training", "/training/model?name=good", "/variants?model=good&model=worst"):
-            assert f">{loss:.3f}" in visitor.read(page), page
+    loss, held_out = table["loss"][-1].as_py(), table["loss/held_out"][-1].as_py()  # A tenth is one step.
+    for page in ("/training", "/training/model?name=good", "/variants?model=good&model=worst"):
+        assert f">{held_out:.3f}" in visitor.read(page), page
+        assert f"{loss:.3f}" in visitor.read(page), page
 
 
 def test_names_and_notes_stay_text(visitor):
