@@ -165,6 +165,6 @@ def _print_families(found: Comparison) -> None:
     if verdicts := [(name, *pair) for name in found.variants for pair in found.list_verdicts(name).items()]:
         print()
     for name, verdict, metrics in verdicts:
-        print(printable(f"{name} is {verdict}: {metrics}"))
+        print(printable(f"{name}: {verdict} in {metrics}"))
     if found.families:
         print(f"\n{HOW_TO_READ}\n{MEASURES}")

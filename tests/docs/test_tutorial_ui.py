@@ -193,6 +193,10 @@ class Visit:
             box.send_keys(Keys.SPACE)
         self.press("Compare the ticked models")
         sees(self.browser, ["stages.finetune.learning_rate: 0.0", "held-out loss", "Samples"])
+        self.press("Compute what is missing")
+        sees(self.browser, ["By family", "Results for the same held-out inputs"])
+        resize(self.browser, 1000)
+        self.save("compare")
         self.use_chart()
         self.press("Generate with both", "a")
         self.fill("[name=prompt]", "a red heart")
@@ -206,10 +210,10 @@ class Visit:
     def use_chart(self):
         resize(self.browser, 1300)
         plot = self.find("training-charts .u-over")
+        self.browser.execute_script("arguments[0].scrollIntoView({block: 'center'})", plot)
         ActionChains(self.browser).move_to_element(plot).perform()
         values = "training-charts figure:first-child .u-series:not(.raw) .u-value"
         self.wait(lambda: all(self.read_all(values)), "the values under the pointer")
-        self.save("compare")
         ActionChains(self.browser).drag_and_drop_by_offset(plot, 60, 0).perform()
         self.wait(lambda: self.browser.execute_script(CHART_END) < 90, "the chart to zoom")
         self.find("[name=log]").click()

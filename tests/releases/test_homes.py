@@ -390,6 +390,9 @@ def browse_models(home):
     with visit(home) as visitor:
         name = re.findall(r'data-model="(pretrain/.*?)"', visitor.read("/training"))[0]
         page = visitor.post("/training/label", data={"model": name, "name": "old"}).raise_for_status().text
+        assert "<bdi>old</bdi></b> lacks: losses and results by family" in visitor.read(
+            "/variants", model=name
+        )
         for path in ("/", "/variants", "/draw", "/training/plan?stage=pretrain&steps=3"):
             visitor.read(path)
         loss = json.loads(re.findall(r"data-lines='(.*?)'", page)[0])[0]["url"]

@@ -32,7 +32,7 @@ FILE = "queue.json"
 MAX_REQUESTS = 200
 """The maximum number of requests in the queue, including failed ones."""
 
-_FORMAT = 2
+_FORMAT = 3
 _POLL_SECONDS = 1.0
 _INTERRUPTED = (130, -signal.SIGINT, -signal.SIGTERM)
 """The exit codes of a command that a signal or a stop request has ended."""

@@ -122,7 +122,7 @@ def compare_families(
 def summarise_verdicts(families: Mapping[str, Family], model: str) -> dict[str, str]:
     """Return the metrics in which a model is `better` and `worse`, as in `edit (held-out loss, similarity)`.
 
-    If there are none although some metrics could be judged, the only key is `within noise`.
+    If no compared metric differs clearly, the only key is `no clear difference`.
     """
     found = defaultdict[str, dict[str, list[str]]](lambda: defaultdict(list))
     for family, own in families.items():
@@ -136,8 +136,8 @@ def summarise_verdicts(families: Mapping[str, Family], model: str) -> dict[str, 
         for verdict in ("better", "worse")
         if verdict in found
     }
-    is_judged = "within noise" in found or "same" in found
-    return clear or ({"within noise": "no comparable metric differs clearly"} if is_judged else {})
+    families_in_doubt = dict.fromkeys(family for some in found.values() for family in some)
+    return clear or ({"no clear difference": ", ".join(families_in_doubt)} if found else {})
 
 
 def _score(measure: Measure, own: Observed, baseline: Observed | None, has_other_tokenizer: bool) -> Score:

@@ -20,6 +20,9 @@ _QUANTILE = 0.975
 _NEGLIGIBLE = 0.0005
 """The size below which a difference vanishes in a value with three decimals."""
 
+_MIN_DOCUMENTS = 5
+"""The number of documents below which an interval that includes 0 says too little to call it noise."""
+
 
 class Observation(NamedTuple):
     """A model's value of a metric on one document."""
@@ -67,7 +70,7 @@ def estimate_difference(
     differences = [old._replace(value=new.value - old.value) for old, new in pairs]
     mean = average(differences)
     interval = _bound_accuracy_change(differences) if is_binary else _bound_mean(differences, mean)
-    verdict: Verdict = "within noise"
+    verdict: Verdict = "within noise" if len(pairs) >= _MIN_DOCUMENTS else "too few to tell"
     if interval is None:
         verdict = "too few to tell"
     elif max(map(abs, interval)) < _NEGLIGIBLE:

@@ -7,16 +7,19 @@ import threading
 from pathlib import Path
 from urllib.parse import urlencode
 
+import numpy as np
 import pyarrow.parquet as pq
 import pytest
+from PIL import Image, ImageOps
 from tests.pipelines.browser import browser as browser
 from tests.pipelines.browser import click, sees, text_of, wait_on_page
 from tests.pipelines.pages.served import serve_pages as serve_pages
 from tests.pipelines.pages.test_pages import addresses, visit
 from tests.pipelines.test_unified import ONE_WORKER, call
-from tests.unified_inputs import as_options, name_sources, write_unified_inputs
+from tests.unified_inputs import as_options, name_sources, shrink_captioned_steps, write_unified_inputs
 from tests.waiting import JOB_DEADLINE_SECONDS
 
+from nextscale.jobs.train.family_losses import read_family_curves
 from nextscale.pipelines.pages.training import compare_page
 from nextscale.pipelines.workspace.models.resolve import find_stored
 
@@ -54,14 +57,32 @@ def locate_evaluation(home, model):
     return Path(find_stored(model, str(home), None).evaluation("families"))
 
 
+def _add_edits(folder):
+    """Write enough further edits that a clear gain is beyond noise."""
+    for number in range(8, 32):
+        pixels = np.random.default_rng(number).integers(256, size=(24, 24, 3), dtype=np.uint8)
+        (before := Image.fromarray(pixels).resize((96, 96))).save(folder / f"control/{number}.png")
+        ImageOps.grayscale(before).convert("RGB").save(folder / f"target/{number}.png")
+        (folder / f"target/{number}.txt").write_text("Make it black and white.")
+
+
 @pytest.fixture(scope="module")
 def trained(ray_session, tmp_path_factory):
-    """A home with edits and subjects, whose recipe has no family evaluation. MARKUP's last stage is idle."""
+    """A home with photos and edits, whose recipe has no family evaluation. MARKUP's last stage is idle."""
     root = tmp_path_factory.mktemp("compare")
-    settings = write_unified_inputs(root) | ONE_WORKER | name_sources(root, "edit", "subject")
+    settings = write_unified_inputs(root) | ONE_WORKER | name_sources(root, "t2i", "edit")
+    _add_edits(root / "edits")
+    settings |= shrink_captioned_steps(root) | {"metrics": None}
     settings |= {"family_evaluation": None, "overview": False, S + "steps": 41, S + "checkpoint_every": 41}
     settings |= {f"stages.{one}.packing.held_out": 0.3 for one in ("pretrain_small", "pretrain_large")}
-    run(root / "home", "run", "--recipe=unified", "--name=good", *as_options(settings))
+    run(
+        root / "home",
+        "run",
+        "--recipe=unified",
+        "--select=training/pretrain_large",
+        "--name=good",
+        *as_options(settings),
+    )
     try_out(root / "home", MARKUP, {S + "learning_rate": 0, S + "steps": 2})
     run(root / "home", "label", MARKUP, "--note", NOTE)
     run(root / "home", "compare", "good", "--evaluate")
@@ -102,9 +123,9 @@ def test_the_page_computes_what_is_missing_and_shows_the_commands_figures(
     cells = browser.execute_script(
         "return [...document.querySelectorAll('#families td[data-model=good]')].map(one => one.innerText)"
     )
-    assert len(cells) == 6  # Each family has a loss, its use of the input, and a pixel error.
+    assert len(cells) >= 4  # Both families have a loss. Edits also have two scores.
     for value, difference in (" ".join(cell.split()).split(" ", 1) for cell in cells):
-        assert any(f"good {value} {count} {difference}" in printed for count in range(1, 9))
+        assert any(f"good {value} {count} {difference}" in printed for count in range(1, 33))
 
     for width in (1400, 390):
         size = {"width": width, "height": 4000, "deviceScaleFactor": 1, "mobile": False}
@@ -148,7 +169,7 @@ def test_a_model_that_has_learnt_is_better_and_equals_its_own_checkpoint(home):
     difference = losses["good"]["difference"]
     assert difference["mean"] == pytest.approx(losses["good"]["value"] - losses[MARKUP]["value"])
     assert (difference["verdict"], losses["good"]["incomparable"]) == ("better", "")
-    assert f"{MARKUP} is worse: edit (held-out loss" in run(home, "compare", "good", MARKUP)
+    assert f"{MARKUP}: worse in " in run(home, "compare", "good", MARKUP)
     itself = compare(home, "good", "good@41", "--evaluate")["families"]["edit"]
     assert {one["good@41"]["difference"]["verdict"] for one in itself.values()} == {"same"}
 
@@ -156,10 +177,13 @@ def test_a_model_that_has_learnt_is_better_and_equals_its_own_checkpoint(home):
 def test_a_familys_loss_is_that_of_the_evaluation_and_not_that_of_the_augmented_curve(evaluated):
     found = compare(evaluated, "good", MARKUP)
     rows = pq.read_table(locate_evaluation(evaluated, "good") / "data/losses.parquet").to_pylist()
-    rows = [row for row in rows if row["family"] == "edit"]
+    rows = [row for row in rows if row["family"] == "t2i"]
     loss = sum(row["loss"] * row["tokens"] for row in rows) / sum(row["tokens"] for row in rows)
-    assert found["families"]["edit"][LOSS]["good"]["value"] == pytest.approx(loss)
-    assert "held-out loss of edit" not in found["metrics"]["training"]
+    shown = {family: own[LOSS]["good"]["value"] for family, own in found["families"].items()}
+    curves = read_family_curves(find_stored("good", str(evaluated), None).place.folder)
+    assert shown["t2i"] == pytest.approx(loss) != curves["t2i"][41]
+    assert shown["edit"] == pytest.approx(curves["edit"][41], abs=1e-4)  # Only single images have views.
+    assert "held-out loss of t2i" not in found["metrics"]["training"]
 
 
 def test_only_a_short_trainings_loss_is_withheld(evaluated):
@@ -174,20 +198,22 @@ def test_only_a_short_trainings_loss_is_withheld(evaluated):
 
 
 def test_models_with_other_held_out_documents_are_compared_only_on_the_shared_ones(home):
-    try_out(home, "more", {S + "packing.held_out": 0.6, S + "steps": 2})
-    losses = compare(home, "good", "more", "--evaluate")["families"]["edit"][LOSS]
-    assert losses["more"]["incomparable"] == "other documents"
+    try_out(home, "fewer", {S + "packing.held_out": 0.15, S + "steps": 2})
+    losses = compare(home, "good", "fewer", "--evaluate")["families"]["edit"][LOSS]
+    assert losses["fewer"]["incomparable"] == "other documents"
     assert (
-        losses["more"]["difference"]["documents"] == losses["good"]["documents"] < losses["more"]["documents"]
+        losses["fewer"]["difference"]["documents"]
+        == losses["fewer"]["documents"]
+        < losses["good"]["documents"]
     )
     with visit(home) as visitor:
-        assert "not comparable" in visitor.read("/variants", model=["good", "more"])
+        assert "not comparable" in visitor.read("/variants", model=["good", "fewer"])
         assert "not comparable" not in visitor.read("/variants", model=["good", MARKUP])
 
     path = locate_evaluation(home, "good") / "data/losses.parquet"  # Earlier releases lack these columns.
     pq.write_table(pq.read_table(path).drop_columns(["content_hash", "origin"]), path)
-    losses = compare(home, "good", "more", MARKUP)["families"]["edit"][LOSS]
-    assert (losses["more"]["incomparable"], losses["more"]["difference"]) == ("other packs", None)
+    losses = compare(home, "good", "fewer", MARKUP)["families"]["edit"][LOSS]
+    assert (losses["fewer"]["incomparable"], losses["fewer"]["difference"]) == ("other packs", None)
     assert losses[MARKUP]["difference"]["verdict"] == "worse"
 
 
@@ -205,7 +231,7 @@ def test_a_forgotten_example_is_hidden_and_a_purge_removes_its_copies(home):
     folders = [locate_evaluation(home, name) for name in ("good", MARKUP)]
     with visit(home) as visitor:
         urls = addresses(visitor.read("/variants", model=["good", MARKUP]), "/variants/result", "src")
-    gone, kept = urls[0], urls[-1]
+    gone, *_, kept = (url for url in urls if "/edit/" in url)
     example = gone.split("/")[-2]
     run(home, "forget", example, "--yes")
     with visit(home) as visitor:

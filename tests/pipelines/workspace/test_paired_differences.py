@@ -14,12 +14,13 @@ def estimate(old, new, weights=None, origins=None, lower_is_better=True, is_bina
 
 
 def test_a_small_steady_gain_is_found_although_the_documents_differ_widely():
-    old, new = [1.0, 5.0, 3.0, 9.0], [0.9, 4.88, 2.91, 8.9]
+    old, new = [1.0, 5.0, 3.0, 9.0, 2.0], [0.9, 4.88, 2.91, 8.9, 1.9]
     found = estimate(old, new)
     assert found.interval == pytest.approx(tuple(stats.ttest_rel(new, old).confidence_interval()))
     assert (found.verdict, estimate(new, old).verdict) == ("better", "worse")
     assert estimate(old, new, lower_is_better=False).verdict == "worse"
     assert estimate(old, new[::-1]).verdict == "within noise"
+    assert estimate(old[:4], new[:4][::-1]).verdict == "too few to tell"
     assert estimate(old, old).verdict == "same"
     assert estimate(old[:1], new[:1]).verdict == "too few to tell"
 
