@@ -275,6 +275,11 @@ def test_a_home_of_unified_keeps_its_splits_its_corrections_and_its_layers(open_
         assert [one["asset"] for one in old.json("run", *command)["assets"] if not one["reused"]] == []
     old("generate", "roses photo", home, "-o", "now.png")
     assert pixels("now.png") == pixels("unified.png")
+    small, large = (one["model"] for one in old.json("models", home)["models"] if "pretrain" in one["stage"])
+    before, after = (old.json("compare", large, small, *flag, home) for flag in ([], ["--evaluate"]))
+    assert (list(before["missing"]), after["missing"]) == ([small], {})
+    assert list(before["families"]["edit"]["held-out loss"]) == [large]
+    assert after["families"]["edit"]["held-out loss"][small]["incomparable"] == "other packs"
 
     rejected, reworded = CORRECTIONS
     assert "rejected_by_user" in old("trace", rejected, home)
@@ -754,3 +759,11 @@ def test_a_read_only_home_opens(open_project, release):
             with pytest.raises(UserError, match="the home is read-only"):
                 old("run")
         assert old.files() == stored
+
+
+def test_a_comparison_says_that_an_old_model_has_nothing_held_out(open_project):
+    old = open_project(RELEASES[0])
+    (model,) = (one["model"] for one in old.models("pretrain"))
+    assert "to compute what is missing" in old("compare", model)
+    assert "cannot be computed: no document is held out" in old("compare", model, "--evaluate")
+    assert old.run() == []

@@ -62,7 +62,12 @@ def list_missing(model: StoredModel, evaluations: Mapping[str, Place | None]) ->
     wanted = {name for name in _TITLES if f"evaluation/{model.stage}/{name}" in keys}
     wanted |= {FAMILIES_EVALUATION, TASKS} if recipe.task_evaluation else {FAMILIES_EVALUATION}
     names = [name for name, place in evaluations.items() if place is None and name in wanted]
-    return [MissingEvaluation(name, _find_obstacle(model, name)) for name in names]
+    missing = [MissingEvaluation(name, _find_obstacle(model, name)) for name in names]
+    done = evaluations.get(FAMILIES_EVALUATION)
+    if done and done.manifest and not done.manifest.metadata["families"]:
+        obstacle = "no document is held out. Raise packing.held_out, and train again"
+        return [MissingEvaluation(FAMILIES_EVALUATION, obstacle), *missing]
+    return missing
 
 
 def compute_evaluation(model: StoredModel, name: str, report: Reporter) -> None:
