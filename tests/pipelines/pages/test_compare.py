@@ -139,6 +139,9 @@ def test_the_page_computes_what_is_missing_and_shows_the_commands_figures(
     assert images[2].location["y"] == images[3].location["y"]
     assert images[2].get_attribute("src") != images[3].get_attribute("src")
     assert not browser.find_elements("css selector", "img[src=x], .model-note b")
+    assert "better in" in text_of(browser)
+    click(browser, "Use as the baseline", "a")
+    sees(browser, ["good baseline", "worse in"])
 
 
 def test_a_slow_comparison_shows_its_progress(evaluated, browser, serve_pages, monkeypatch):
@@ -251,6 +254,16 @@ def test_a_failed_evaluation_is_reported_and_the_others_go_on(trained, tmp_path)
     assert done.returncode != 0
     assert f"{MARKUP}: " in done.stderr.splitlines()[-1]
     assert list(json.loads(done.stdout)["missing"]) == [MARKUP]
+
+
+def test_a_run_reuses_the_evaluation_and_clean_keeps_it(home):
+    run(home, "clean", "--stale", "--yes")
+    built = json.loads(
+        run(
+            home, "run", "--json", "--set=family_evaluation={encoder: null}", "--select=evaluation/*/families"
+        )
+    )
+    assert {one["asset"]: one["reused"] for one in built["assets"]}["evaluation/pretrain_large/families"]
 
 
 def test_wrong_requests_queue_nothing(trained):
