@@ -16,7 +16,8 @@ _SHORTEN = """
 """
 _LOADED = """
     const isOutside = ({ top, left, width }) => top > innerHeight || left > innerWidth || !width;
-    return [...document.images].every(one => one.complete || isOutside(one.getBoundingClientRect()));
+    const isHidden = one => !one.checkVisibility() || isOutside(one.getBoundingClientRect());
+    return [...document.images].every(one => one.complete || isHidden(one));
 """
 
 
