@@ -1,16 +1,15 @@
 """Compare the variants of a recipe, or any stored models, for `nextscale compare` and the web UI.
 
 A comparison lists the settings that differ, and each metric's mean and standard deviation across seeds.
+Stored models are also compared family by family, in `family_comparison.py`.
 """
 
 from __future__ import annotations
 
 import json
-import math
 from collections import defaultdict
 from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
-from statistics import fmean, stdev
 from typing import Any
 
 from nextscale.assets.evaluate.metrics import held_out_fraction
@@ -22,9 +21,21 @@ from nextscale.jobs.common.recipe.variants_section import BASELINE
 from nextscale.jobs.reinforce.settings import NAME as RL
 from nextscale.jobs.train.so_far import name_of, weights_name
 from nextscale.pipelines.workspace.home import Workspace
-from nextscale.pipelines.workspace.models.held_out_losses import compare_held_out
+from nextscale.pipelines.workspace.models.compared_metrics import Metric, SeedValues
+from nextscale.pipelines.workspace.models.family_comparison import (
+    Family,
+    compare_families,
+    summarise_verdicts,
+)
+from nextscale.pipelines.workspace.models.family_results import read_family_results
+from nextscale.pipelines.workspace.models.held_out_losses import compare_held_out, have_other_tokenizers
+from nextscale.pipelines.workspace.models.missing_evaluations import (
+    MissingEvaluation,
+    list_missing,
+    locate_evaluations,
+)
 from nextscale.pipelines.workspace.models.resolve import choose_model, expand_name, stored_models
-from nextscale.pipelines.workspace.models.run_metrics import Curve, curves_of, scores_of
+from nextscale.pipelines.workspace.models.run_metrics import FAMILY_CURVES, Curve, curves_of, scores_of
 from nextscale.pipelines.workspace.models.series import FINAL_VALUES
 from nextscale.pipelines.workspace.models.stored_model import StoredModel
 from nextscale.pipelines.workspace.recipes.variants import differences, runs_of
@@ -33,99 +44,6 @@ HOW_TO_READ = (
     "Mean ± standard deviation across seeds. Differences from the baseline are paired by seed, with a 95% "
     "t-interval; * marks an interval that excludes 0. Losses are in nats per token."
 )
-
-
-@dataclass(frozen=True)
-class SeedValues:
-    """The values of one metric for one variant, across seeds."""
-
-    values: dict[int, float]
-    """The metric's value for each seed."""
-    is_shared: bool
-    """Whether all values come from a single output, such as a shared tokenizer, so that they have no spread.
-    """
-
-    @property
-    def mean(self) -> float:
-        """The mean of the values across seeds."""
-        return fmean(self.values.values())
-
-    @property
-    def deviation(self) -> float | None:
-        """The sample standard deviation across seeds, or None without two independent measurements."""
-        return None if self.is_shared else stdev(self.values.values())
-
-    def minus(self, other: SeedValues) -> SeedValues | None:
-        """Return this metric's values minus `other`'s, seed by seed, or None if they share no seed."""
-        found = {seed: one - other.values[seed] for seed, one in self.values.items() if seed in other.values}
-        return SeedValues(found, len(found) < 2 or (self.is_shared and other.is_shared)) if found else None
-
-    @property
-    def interval(self) -> tuple[float, float] | None:
-        """The 95% t-interval of the mean, or None without two independent measurements."""
-        if self.deviation is None:
-            return None
-        from scipy.special import stdtrit
-
-        count = len(self.values)
-        reach = float(stdtrit(count - 1, 0.975)) * self.deviation / math.sqrt(count)
-        return self.mean - reach, self.mean + reach
-
-
-@dataclass(frozen=True)
-class Metric:
-    """One row of the comparison table: a metric of one asset, with its values for each variant."""
-
-    asset: str
-    name: str
-    samples: dict[str, SeedValues]
-    """The metric's values by variant name. Variants that lack the metric are left out."""
-    baseline: str = BASELINE
-    incomparable: frozenset[str] = frozenset()
-    """The variants that measured the metric on other documents, or in another way, than the baseline."""
-
-    def difference(self, variant: str) -> SeedValues | None:
-        """Return a variant's per-seed differences from the baseline.
-
-        The result is None for the baseline itself, if either lacks the metric, or if they are incomparable.
-        """
-        if (
-            variant in (self.baseline, *self.incomparable)
-            or not {variant, self.baseline} <= self.samples.keys()
-        ):
-            return None
-        return self.samples[variant].minus(self.samples[self.baseline])
-
-    def cell(self, variant: str, seeds: int) -> str:
-        """Format a variant's mean and standard deviation as a table cell, such as `0.512 ± 0.013`.
-
-        If fewer than `seeds` values exist, their number is appended, as in `(n=2)`.
-        """
-        if (sample := self.samples.get(variant)) is None:
-            return ""
-        spread = "" if sample.deviation is None else f" ± {sample.deviation:{self._form}}"
-        count = f" (n={len(sample.values)})" if len(sample.values) < seeds else ""
-        return f"{sample.mean:{self._form}}{spread}{count}"
-
-    def difference_cell(self, variant: str) -> str:
-        """Format a variant's difference from the baseline as a table cell: `+0.031 (+0.002 to +0.060) *`.
-
-        The parentheses hold the 95% interval, and the asterisk marks an interval that excludes 0.
-        """
-        if (found := self.difference(variant)) is None:
-            return "not comparable" if variant in self.incomparable else ""
-        if not any(found.values.values()):
-            return "same"
-        text = f"{found.mean:+{self._form}}"
-        if found.interval:
-            low, high = found.interval
-            text += f" ({low:+{self._form}} to {high:+{self._form}})" + " *" * (low > 0 or high < 0)
-        return text
-
-    @property
-    def _form(self) -> str:
-        largest = max(abs(sample.mean) for sample in self.samples.values())
-        return ",.1f" if largest >= 100 else ".2f" if largest >= 10 else ".3f"
 
 
 @dataclass(frozen=True)
@@ -140,6 +58,10 @@ class Variant:
     """The name of the last finished model for each seed, in the form that `--model` accepts."""
     steps: list[tuple[str, int]] = field(default_factory=list)
     """For a stored model: the stage and the steps of each training that led to it, earliest first."""
+    name: str = ""
+    """For a stored model: the name that a user gave to it, with any `@<step>`."""
+    note: str = ""
+    """For a stored model: the user's note."""
 
     @property
     def described_steps(self) -> str:
@@ -188,12 +110,27 @@ class Comparison:
     """The sources of the training curves, indexed by asset key and curve name."""
     notes: list[str] = field(default_factory=list)
     """The sentences that say why some held-out losses are not comparable."""
+    families: dict[str, Family] = field(default_factory=dict)
+    """For stored models: each family's metrics and examples."""
+    result_folders: dict[str, str] = field(default_factory=dict)
+    """For stored models: the folder of the family evaluation, by model."""
+    missing: dict[str, list[MissingEvaluation]] = field(default_factory=dict)
+    """For stored models: the evaluations that each model lacks. Complete models are left out."""
+
+    @property
+    def computable(self) -> list[str]:
+        """The models that lack an evaluation which can be computed."""
+        return [name for name, some in self.missing.items() if not all(one.obstacle for one in some)]
 
     @property
     def how_to_read(self) -> str:
         """The note below the tables that explains how to read their numbers."""
         of_models = "Differences are from the first model. Losses are in nats per token."
         return f"{of_models if self.of_models else HOW_TO_READ} {FINAL_VALUES}"
+
+    def list_verdicts(self, model: str) -> dict[str, str]:
+        """Return the families and metrics in which a model is better or worse than the baseline."""
+        return summarise_verdicts(self.families, model)
 
     def curves_by_variant(self, asset: str, name: str) -> dict[str, list[Curve]]:
         """Return one training curve, such as the loss, for each variant and each of its finished seeds."""
@@ -214,7 +151,14 @@ class Comparison:
                 for variant, sample in one.samples.items()
             }
         variants = {name: vars(one) for name, one in self.variants.items()}
-        return {"seeds": self.seeds, "variants": variants, "metrics": dict(metrics), "notes": self.notes}
+        return {
+            "seeds": self.seeds,
+            "variants": variants,
+            "metrics": dict(metrics),
+            "notes": self.notes,
+            "families": {name: one.as_json() for name, one in self.families.items()},
+            "missing": {name: [vars(one) for one in some] for name, some in self.missing.items()},
+        }
 
 
 def compare(workspace: Workspace, models: Sequence[str] = (), *, with_curves: bool = True) -> Comparison:
@@ -229,9 +173,7 @@ def compare(workspace: Workspace, models: Sequence[str] = (), *, with_curves: bo
     """
     if workspace.recipe.has_several_runs and not models:
         return _of_variants(workspace, with_curves)
-    found = [choose_model(workspace, name, None, finished=False) for name in models] or stored_models(
-        workspace
-    )
+    found = choose_models(workspace, models)
     if len(found) < 2 and not models:
         fix = "Train again with other settings, or add `variants` or `seeds`: docs/reference/evaluation.md"
         raise UserError("the home has nothing to compare", workspace.home, fix)
@@ -239,18 +181,52 @@ def compare(workspace: Workspace, models: Sequence[str] = (), *, with_curves: bo
     # model would change the keys that a script reads.
     by_label = {index for index, name in enumerate(models) if expand_name(workspace.home, name) != name}
     titles = [one.title if index in by_label else one.name for index, one in enumerate(found)]
-    results, variants, samples = _Results(titles[0], with_curves), {}, {}
-    for title, model in zip(titles, found, strict=True):
-        changes = _compare_settings(found[0], model)
+    return _of_models(dict(zip(titles, found, strict=True)), with_curves)
+
+
+def choose_models(workspace: Workspace, names: Sequence[str]) -> list[StoredModel]:
+    """Return the named models of a home, finished or not. Without names, return all its models."""
+    return [choose_model(workspace, name, None, finished=False) for name in names] or stored_models(workspace)
+
+
+def _of_models(models: dict[str, StoredModel], with_curves: bool) -> Comparison:
+    """Compare stored models, which are given by their titles, with the baseline first."""
+    baseline, first = next(iter(models.items()))
+    results, variants, samples, by_family, missing = _Results(baseline, with_curves), {}, {}, {}, {}
+    for title, model in models.items():
+        changes, steps = _compare_settings(first, model), _count_steps(model)
         finished = [0] if model.place.manifest or model.step else []
-        variants[title] = Variant(changes, finished, {0: model.name}, _count_steps(model))
+        given_name = model.title if model.label.name else ""
+        variants[title] = Variant(changes, finished, {0: model.name}, steps, given_name, model.label.note)
+        evaluations = locate_evaluations(model)
         results.add(title, 0, "training", model.place, model.recipe, max(model.step, default=None))
         for name in dict.fromkeys(("fixed_prompts", "metrics", "rewards", *model.recipe.benchmarks)):
-            if place := model.evaluated(name):
+            if place := evaluations[name] if name in evaluations else model.evaluated(name):
                 results.add(title, 0, f"evaluation/{name}", place, model.recipe)
         samples[title] = model.samples()
-    metrics, notes = _match_held_out(results.metrics(), dict(zip(titles, found, strict=True)))
-    return Comparison([0], variants, metrics, results.curves, samples, True, results.sources, notes)
+        by_family[title] = read_family_results(model, evaluations)
+        missing[title] = list_missing(model, evaluations)
+    # A training measures each family's loss on augmented images. The family evaluation's loss replaces it.
+    metrics = [
+        replace(one, too_short=frozenset(results.too_short[one.name]))
+        for one in results.metrics()
+        if one.name not in FAMILY_CURVES.values()
+    ]
+    metrics, notes = _match_held_out(metrics, models)
+    other_tokenizers = [title for title, model in models.items() if have_other_tokenizers(first, model)]
+    return Comparison(
+        [0],
+        variants,
+        metrics,
+        results.curves,
+        samples,
+        of_models=True,
+        curve_sources=results.sources,
+        notes=notes,
+        families=compare_families(by_family, other_tokenizers),
+        result_folders={title: one.folder for title, one in by_family.items() if one.folder},
+        missing={title: some for title, some in missing.items() if some},
+    )
 
 
 def _match_held_out(metrics: list[Metric], models: dict[str, StoredModel]) -> tuple[list[Metric], list[str]]:
@@ -360,6 +336,8 @@ class _Results:
         self._measured: dict[str, dict[str, dict[str, dict[int, tuple[Place, float]]]]] = _nested(3)
         self.curves: dict[str, dict[str, dict[str, dict[int, Curve]]]] = _nested(3)
         self.sources: dict[str, dict[str, list[CurveSource]]] = defaultdict(lambda: defaultdict(list))
+        self.too_short: dict[str, set[str]] = defaultdict(set)
+        """The variants whose training loss is the mean of too few batches, by the curve's name."""
 
     def add(
         self, variant: str, seed: int, key: str, place: Place, recipe: Recipe, step: int | None = None
@@ -370,6 +348,8 @@ class _Results:
             if self._with_curves:
                 self.curves[key][name][variant][seed] = one.to_dict()
             self.sources[key][name].append(CurveSource(variant, seed, place.folder, one.name, step))
+            if one.is_too_short and not one.name.startswith("reward/"):
+                self.too_short[name].add(variant)
         final_values = {name: one.final_value for name, one in curves.items()}
         for name, value in (final_values | scores_of(place, recipe.benchmarks)).items():
             self._measured[key][name][variant][seed] = place, value
