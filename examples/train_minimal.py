@@ -24,7 +24,9 @@ from torch import Tensor, nn
 import nextscale
 from nextscale.jobs.common.media.images import DecodeError, decode, fit
 from nextscale.jobs.common.media.tensors import compute_dtype, mixed_precision, to_tensor
-from nextscale.jobs.train.muon import Muon  # torch's, but it can use fp32, which is much faster on a CPU
+from nextscale.jobs.common.training.optimizers.muon import (
+    Muon,  # torch's, but it can use fp32, which is much faster on a CPU
+)
 from nextscale.model.scales import ScaleSchedule, square
 from nextscale.model.text import load_text_tokenizer
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig

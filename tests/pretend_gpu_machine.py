@@ -28,8 +28,8 @@ from PIL import Image
 from nextscale.infra.hardware.machines import Gpu
 from nextscale.infra.launching.launch import InProcessLauncher
 from nextscale.jobs.common.runtime import units
+from nextscale.jobs.common.training.optimizers.engine import start_engine
 from nextscale.jobs.tokenize.extract.codes import PictureEncoder
-from nextscale.jobs.train.engine import start_engine
 from nextscale.model.tokenizer.autoencoder import LatentEncoder
 from tests.autoencoders import save_autoencoder
 from tests.model.pretend_gpu import CUDA, PretendGpu
@@ -139,7 +139,7 @@ def pretend_gpu_machine(**card: Any) -> Iterator[dict[str, JobCounts]]:
         ),
         "jobs.common.runtime.units._outcomes": _run_units,
         "jobs.common.runtime.units._start_ahead": lambda _module: None,
-        "jobs.train.harness._run_on_ray": machine.run_training,
+        "jobs.common.training.launching.workers._run_on_ray": machine.run_training,
         "jobs.train.run.spare_cores": lambda: 0,
         "jobs.train.run.start_engine": _start_without_deepspeed,
         "jobs.reinforce.run.start_engine": _start_without_deepspeed,

@@ -86,26 +86,28 @@ GUARDS = {
     "jobs/train/dataset.py": {
         "torch.utils.data._utils": "test_workers_deliver_every_pack_once_and_the_home_s_model_reads_them"
     },
-    "jobs/train/deepspeed_setup.py": {
+    "jobs/common/training/optimizers/deepspeed_setup.py": {
         "DeepSpeedEngine _do_optimizer_sanity_check": "test_deepspeed_overlaps_zero_1_in_bf16",
         "deepspeed.ops.__compatible_ops__": "test_deepspeed_compiles_nothing_on_a_cpu",
     },
-    "jobs/train/engine.py": {
+    "jobs/common/training/optimizers/engine.py": {
         "_foreach_norm": "test_a_step_of_photos_seldom_waits_for_the_gpu_and_has_the_losses_of_a_cpu",
         "_global_grad_norm": "test_a_gradient_that_is_too_large_changes_nothing",
         "_hp_mapping": "test_a_checkpoint_holds_the_whole_state_although_nothing_is_gathered",
         "_lazy_init_hp_params_optimizer_state": "test_a_restored_engine_learns_the_same_again",
         "functional.linear": "test_zero_3_leaves_torchs_functions_as_they_were",
     },
-    "jobs/train/harness.py": {
+    "jobs/common/training/launching/workers.py": {
         "_base_exc": "test_an_error_that_stays_comes_out_as_it_was_raised",
         "_ENDED_BY_RAY": "test_the_raylet_still_has_its_words_for_a_lack_of_memory",
     },
-    "jobs/train/loopback.py": {"TCPStore": "test_a_run_with_several_workers_listens_on_loopback_only"},
-    "jobs/train/muon.py": {
+    "jobs/common/training/launching/loopback.py": {
+        "TCPStore": "test_a_run_with_several_workers_listens_on_loopback_only"
+    },
+    "jobs/common/training/optimizers/muon.py": {
         "_foreach_add_ _foreach_lerp _foreach_lerp_ _foreach_mul_": "test_it_is_torchs_own_but_for_rounding"
     },
-    "jobs/train/sharded_muon.py": {
+    "jobs/common/training/optimizers/sharded_muon.py": {
         "_foreach_add_": "test_a_gpu_stacks_equal_shapes_within_a_limit_and_gets_the_cpus_update",
         "_hp_mapping": "test_muon_under_deepspeed_updates_once_per_step_and_resumes",
     },
@@ -253,7 +255,7 @@ def test_a_dead_raylet_is_noticed(tmp_path):
 def test_the_raylet_still_has_its_words_for_a_lack_of_memory():
     from ray._private.services import RAYLET_EXECUTABLE
 
-    from nextscale.jobs.train.harness import _ENDED_BY_RAY
+    from nextscale.jobs.common.training.launching.workers import _ENDED_BY_RAY
 
     assert _ENDED_BY_RAY.encode() in Path(RAYLET_EXECUTABLE).read_bytes()
 
@@ -290,7 +292,7 @@ START_DEEPSPEED = """
 import sys, torch
 from torch.nn import functional
 from nextscale.jobs.train import deepspeed_setup
-from nextscale.jobs.train.engine import original_linear
+from nextscale.jobs.common.training.optimizers.engine import original_linear
 
 torch.distributed.init_process_group("gloo", store=torch.distributed.HashStore(), rank=0, world_size=1)
 deepspeed = deepspeed_setup.import_deepspeed(torch.device("cpu"))

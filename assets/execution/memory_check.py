@@ -20,8 +20,8 @@ from nextscale.infra.hardware.machines import Machine, read_memory_gib
 from nextscale.infra.job import JobSpec
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.fingerprints.pins import apply_pins
+from nextscale.jobs.common.training.reporting.run_files import may_resume_without_fp16
 from nextscale.jobs.plan.preflight.memory import check_main_memory, check_memory, fit_job, hardware_of
-from nextscale.jobs.train.so_far import may_resume_without_fp16
 
 
 def check_gpus_of(project: Project, assets: Sequence[JobAsset], but: JobAsset | None = None) -> list[str]:

@@ -19,7 +19,7 @@ from nextscale.infra.files import storage
 from nextscale.infra.job import Resources
 from nextscale.jobs.common.fingerprints.shipped_models import find_shipped
 from nextscale.jobs.common.recipe import Device, Recipe
-from nextscale.jobs.train.prose_record import MAX_RISE, PROSE, ProseLoss
+from nextscale.jobs.train.held_out.prose_record import MAX_RISE, PROSE, ProseLoss
 from nextscale.jobs.train.settings import BEST, HOW_IT_RUNS, IN_PACKS, TrainSettings
 
 METRICS = "data/metrics.parquet"

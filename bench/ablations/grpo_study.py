@@ -34,6 +34,9 @@ from nextscale.jobs.common.media.tensors import to_images
 from nextscale.jobs.common.models.exported import read_exported
 from nextscale.jobs.common.models.resolve import find_exported
 from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.common.training.loop import Task
+from nextscale.jobs.common.training.process_group import ALONE
+from nextscale.jobs.common.training.reporting.publish import METRICS, WINDOW, is_trained
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.generate.generator import Ask, Generator, of_images
 from nextscale.jobs.generate.output_files import images
@@ -42,9 +45,6 @@ from nextscale.jobs.reinforce.run import reinforce
 from nextscale.jobs.reinforce.settings import HOW_IT_RUNS, Reinforcement, ReinforceSettings
 from nextscale.jobs.sample_data.scenes.prompts import random_prompts
 from nextscale.jobs.sample_data.scenes.verify import verify
-from nextscale.jobs.train.loop import Task
-from nextscale.jobs.train.publish import METRICS, WINDOW, is_trained
-from nextscale.jobs.train.world import ALONE
 from nextscale.model.transformer.generate import generate
 from nextscale.model.transformer.writer import Request
 

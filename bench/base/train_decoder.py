@@ -30,8 +30,8 @@ import nextscale
 from nextscale.infra.config.inference import Inference
 from nextscale.jobs.common.media.tensors import to_tensor
 from nextscale.jobs.common.runtime.batch_runner import Runner
+from nextscale.jobs.common.training.optimizers.muon import Muon
 from nextscale.jobs.tokenize.tokenizer.latents import cache_latents
-from nextscale.jobs.train.muon import Muon
 from nextscale.model.hub import local_file
 from nextscale.model.tokenizer.small_decoder import SmallDecoder
 

@@ -20,7 +20,7 @@ import torch
 from bench.baselines.photo_race import build_model
 from bench.baselines.photo_race_data import CLASSES, SCHEDULE
 from bench.harness import RESULTS, seconds_in_turn, write_result
-from nextscale.jobs.train.allocator import keep_freed_memory
+from nextscale.infra.hardware.allocator import keep_freed_memory
 from nextscale.model.tokenizer import ImageTokenizer
 
 _BATCHES, _ROUNDS = (1, 10), 15

@@ -29,7 +29,7 @@ from bench.baselines.race_search import Settings, search
 from bench.harness import kept, write_result
 from bench.peers import minimal, unet, var
 from bench.peers.timed_training import train
-from nextscale.jobs.train.allocator import keep_freed_memory
+from nextscale.infra.hardware.allocator import keep_freed_memory
 
 PICTURES = Path(__file__).parents[2] / "docs" / "pictures"
 SAMPLES, BATCH = {"search": 200, "test": 500}, 50

@@ -23,12 +23,12 @@ from bench.gpu.gpu_agreement import Check, closeness, cosine, extract_codes, gen
 from nextscale.jobs.common.media.tensors import to_tensor
 from nextscale.jobs.common.models.load import load_text, load_transformer
 from nextscale.jobs.common.models.resolve import require_export
+from nextscale.jobs.common.training.optimizers.engine import start_engine
+from nextscale.jobs.common.training.precision import PADDED_TO
+from nextscale.jobs.common.training.process_group import World
 from nextscale.jobs.tokenize.extract.prepare import Picture
 from nextscale.jobs.tokenize.extract.settings import Views
 from nextscale.jobs.tokenize.extract.views import canvas
-from nextscale.jobs.train.engine import start_engine
-from nextscale.jobs.train.precision import PADDED_TO
-from nextscale.jobs.train.world import World
 from nextscale.model.scales import square
 from nextscale.model.tokenizer import Correction, ImageTokenizer
 from nextscale.model.tokenizer.autoencoder import config_for, load_networks

@@ -20,8 +20,8 @@ from torch.multiprocessing.spawn import spawn
 
 from bench.training import train_step
 from nextscale.jobs.common.media.tensors import compute_dtype
-from nextscale.jobs.train.engine import original_linear, start_engine
-from nextscale.jobs.train.world import World
+from nextscale.jobs.common.training.optimizers.engine import original_linear, start_engine
+from nextscale.jobs.common.training.process_group import World
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.layout import pack
 from nextscale.model.transformer.model import NextScaleTransformer

@@ -23,6 +23,8 @@ from bench.training import train_step
 from nextscale.infra.hardware.machines import local_gpus
 from nextscale.infra.hardware.nccl import nccl_transport
 from nextscale.jobs.common.media.tensors import compute_dtype
+from nextscale.jobs.common.training.optimizers.engine import start_engine
+from nextscale.jobs.common.training.process_group import World
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.generate.device import tokenizer_dtype
 from nextscale.jobs.generate.generator import Ask, Generator
@@ -36,8 +38,6 @@ from nextscale.jobs.plan.estimate.gpu_cards import weakest_card
 from nextscale.jobs.plan.estimate.hours import ASSUMED_TFLOPS
 from nextscale.jobs.plan.estimate.loads import USABLE
 from nextscale.jobs.plan.estimate.training_memory import TransformerTraining, count_transformer_parameters
-from nextscale.jobs.train.engine import start_engine
-from nextscale.jobs.train.world import World
 from nextscale.model.memory import GIB
 from nextscale.model.meta_init import allocate, init_on_meta
 from nextscale.model.scales import nearest, square, table14

@@ -23,10 +23,10 @@ from bench.nextflow import shapes
 from bench.quality.scenes import PACKAGES
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.manifest import read_table
+from nextscale.jobs.common.training.reporting.publish import METRICS
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.evaluate.tasks.solve import solve_examples
 from nextscale.jobs.generate.generator import Generator
-from nextscale.jobs.train.publish import METRICS
 from nextscale.pipelines.workspace.home import Workspace, resume
 from nextscale.pipelines.workspace.recipes.variants import Run, runs_of
 

@@ -14,7 +14,7 @@ import nextscale
 from bench.harness import write_result
 from bench.quality.folder import PACKAGES, timed_run
 from nextscale.infra.outputs.manifest import read_manifest
-from nextscale.jobs.train.prose_record import PROSE
+from nextscale.jobs.train.held_out.prose_record import PROSE
 
 
 def main() -> None:

@@ -32,7 +32,7 @@ from nextscale.jobs.evaluate.tasks.solve import solve_examples
 from nextscale.jobs.generate.generator import Ask, Generator
 from nextscale.jobs.sample_data.scenes.checks import Parts, join_texts, list_images
 from nextscale.jobs.sample_data.scenes.tasks import Example
-from nextscale.jobs.train.prose_record import PROSE
+from nextscale.jobs.train.held_out.prose_record import PROSE
 from nextscale.model.text import load_text_tokenizer
 from nextscale.model.transformer.layout import TextPart, pack
 

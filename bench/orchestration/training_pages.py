@@ -34,7 +34,7 @@ import nextscale
 from bench.data.hearts_data import write_hearts
 from bench.harness import timed, write_result
 from nextscale.infra.outputs.manifest import MANIFEST, Output, read_manifest
-from nextscale.jobs.train.so_far import METRICS
+from nextscale.jobs.common.training.reporting.run_files import METRICS
 from nextscale.pipelines.cli.up import LOOPBACK, next_free
 from nextscale.pipelines.workspace.home import Workspace, resume, was_begun
 from nextscale.pipelines.workspace.models.labels import change_label

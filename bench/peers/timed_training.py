@@ -8,7 +8,7 @@ from collections.abc import Iterator, Sequence
 import torch
 from torch import Tensor, nn
 
-from nextscale.jobs.train.muon import Muon
+from nextscale.jobs.common.training.optimizers.muon import Muon
 
 WARMUP, DECAY = 0.03, 0.6
 """The fractions of the training time for the learning rate's initial warm-up and its final decay."""

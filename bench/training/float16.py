@@ -28,10 +28,10 @@ from bench.gpu.gpu_agreement import PROMPTS, closeness, generate_examples
 from bench.harness import write_result
 from nextscale.jobs.common.models.load import load_text, new_transformer
 from nextscale.jobs.common.models.settings import Model
-from nextscale.jobs.train.deepspeed_setup import import_deepspeed
-from nextscale.jobs.train.engine import start_engine
-from nextscale.jobs.train.prose_loss import read_paragraphs
-from nextscale.jobs.train.world import ALONE
+from nextscale.jobs.common.training.optimizers.deepspeed_setup import import_deepspeed
+from nextscale.jobs.common.training.optimizers.engine import start_engine
+from nextscale.jobs.common.training.process_group import ALONE
+from nextscale.jobs.train.held_out.prose import read_paragraphs
 from nextscale.model.transformer.bucketed_attention import BucketedAttention
 from nextscale.model.transformer.layout import ImagePart, PackedBatch, Part, TextPart, pack
 from nextscale.model.transformer.model import NextScaleTransformer

@@ -22,11 +22,11 @@ from nextscale.jobs.common.models.exported import read_exported
 from nextscale.jobs.common.models.load import load_transformer
 from nextscale.jobs.common.models.resolve import find_exported
 from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.common.training.loop import Task
+from nextscale.jobs.common.training.process_group import alone
 from nextscale.jobs.reinforce.run import reinforce
 from nextscale.jobs.reinforce.settings import Reinforcement, ReinforceSettings
 from nextscale.jobs.tokenize.tokenizer.settings import Level
-from nextscale.jobs.train.loop import Task
-from nextscale.jobs.train.world import alone
 from nextscale.model.grpo import Objective, policy_loss
 from nextscale.model.scales import nearest
 from nextscale.model.transformer.layout import TextPart

@@ -19,13 +19,13 @@ import torch
 
 import nextscale
 from bench.harness import seconds_in_turn, write_result
+from nextscale.infra.hardware.allocator import keep_freed_memory
 from nextscale.infra.hardware.precision import cpu_has_bf16
 from nextscale.jobs.common.formats.token_readers import PackReader
 from nextscale.jobs.common.models.load import load_transformer
-from nextscale.jobs.train.allocator import keep_freed_memory
-from nextscale.jobs.train.engine import start_engine
+from nextscale.jobs.common.training.optimizers.engine import start_engine
+from nextscale.jobs.common.training.process_group import World, alone
 from nextscale.jobs.train.loader import PackLoader, Slot
-from nextscale.jobs.train.world import World, alone
 from nextscale.pipelines.workspace.home import resume
 
 SIDE, PRODUCTS = 1024, 10

@@ -33,9 +33,9 @@ from torch.utils._python_dispatch import TorchDispatchMode
 
 from bench.generation.generate_var import CODE_WIDTH, HEAD_WIDTH, Case, cpu_seconds
 from bench.harness import timed, write_result
-from nextscale.jobs.train.allocator import keep_freed_memory
-from nextscale.jobs.train.engine import GRADIENT_CLIP, start_engine
-from nextscale.jobs.train.world import ALONE
+from nextscale.infra.hardware.allocator import keep_freed_memory
+from nextscale.jobs.common.training.optimizers.engine import GRADIENT_CLIP, start_engine
+from nextscale.jobs.common.training.process_group import ALONE
 from nextscale.model.scales import square
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.layout import ImagePart, Part, TextPart, pack

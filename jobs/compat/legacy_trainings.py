@@ -5,8 +5,8 @@ from __future__ import annotations
 from nextscale.infra.files import storage
 from nextscale.jobs.common.formats.schemas import OLDEST_FORMAT
 from nextscale.jobs.common.formats.token_readers import PackReader
-from nextscale.jobs.train.checkpoint_files import PT_MARKER, files_by_step
-from nextscale.jobs.train.loop import Task
+from nextscale.jobs.common.training.checkpoints.files import PT_MARKER, files_by_step
+from nextscale.jobs.common.training.loop import Task
 from nextscale.jobs.train.settings import TrainSettings
 from nextscale.model.text import TextTokenizer, without_added_markers
 

@@ -29,8 +29,8 @@ from nextscale.infra.files import storage
 from nextscale.infra.lazy import LazyMapping
 from nextscale.infra.outputs.manifest import read_table
 from nextscale.jobs.common.models.load import model_folder
-from nextscale.jobs.train.checkpoint_files import PT_MARKER
-from nextscale.jobs.train.world import SharedError, World
+from nextscale.jobs.common.training.checkpoints.files import PT_MARKER
+from nextscale.jobs.common.training.process_group import SharedError, World
 from nextscale.model.meta_init import init_on_meta
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.model import NextScaleTransformer

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from nextscale.infra.job import JobSpec
-from nextscale.jobs.train.loop import Task
+from nextscale.jobs.common.training.loop import Task
 from nextscale.jobs.train.settings import TrainSettings
 from nextscale.jobs.train.start import start_model
 from nextscale.model.transformer.model import NextScaleTransformer

@@ -25,6 +25,7 @@ from nextscale.infra.files.full_disk import raise_if_disk_full
 from nextscale.infra.launching.local_ray import capacity, ensure_ray
 from nextscale.jobs.common.formats.tar_index import DamagedTarError
 from nextscale.jobs.common.runtime.batch_runner import ON_CPU, Runner
+from nextscale.jobs.common.training.loop import Task
 from nextscale.jobs.reinforce.groups import (
     Drawn,
     Group,
@@ -52,7 +53,6 @@ from nextscale.jobs.reinforce.settings import (
     _reward_gpus,
     _rewards_with_networks,
 )
-from nextscale.jobs.train.loop import Task
 
 ATTEMPTS = 4
 """The maximum number of actors on which one request is tried before it fails."""

@@ -35,6 +35,7 @@ from nextscale.jobs.common.charts.sheets import SampleRow, sample_grid
 from nextscale.jobs.common.charts.style import PAPER
 from nextscale.jobs.common.media.tensors import computing_on
 from nextscale.jobs.common.runtime.batch_runner import Runner
+from nextscale.jobs.common.training.reporting.publish import REWARD
 from nextscale.jobs.generate.batch_size import merge_units
 from nextscale.jobs.generate.device import job_device
 from nextscale.jobs.generate.generator import Generator, sample_seeds
@@ -45,7 +46,6 @@ from nextscale.jobs.reinforce.prompts import Prompt, read_prompts
 from nextscale.jobs.reinforce.reward_encoders import RewardEncoders, find_semantic_encoder
 from nextscale.jobs.reinforce.rewards import Judge, missing, open_judge, score
 from nextscale.jobs.reinforce.settings import COMPARED_AT_ONCE, TRAINING, CompareSettings
-from nextscale.jobs.train.publish import REWARD
 from nextscale.model.transformer.writer import Request
 
 SIDES = BEFORE, AFTER = "before", "after"

@@ -11,11 +11,11 @@ from torch import Tensor, nn
 from nextscale.infra.errors import UserError
 from nextscale.jobs.common.models.load import load_text, load_tokenizer, load_transformer, require_match
 from nextscale.jobs.common.models.small_decoder import load_small_decoder
+from nextscale.jobs.common.training.loop import Task
 from nextscale.jobs.generate.device import choose_runner, tokenizer_dtype
 from nextscale.jobs.generate.generator import Generator
 from nextscale.jobs.reinforce.settings import TRAINING, Reinforcement, ReinforceSettings
 from nextscale.jobs.train.base_model import Base, find_base
-from nextscale.jobs.train.loop import Task
 from nextscale.model.scales import nearest
 from nextscale.model.transformer.model import NextScaleTransformer
 

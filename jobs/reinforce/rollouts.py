@@ -24,6 +24,8 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.outputs.document import parse_id
 from nextscale.infra.outputs.manifest import Output
 from nextscale.jobs.common.runtime.batch_runner import Runner
+from nextscale.jobs.common.training.loop import Task
+from nextscale.jobs.common.training.process_group import World
 from nextscale.jobs.generate.generator import Ask, Generator
 from nextscale.jobs.generate.output_files import IMAGE_MARK
 from nextscale.jobs.reinforce.actors import Actors, Published, SharedBatches, publish
@@ -45,8 +47,6 @@ from nextscale.jobs.reinforce.reward_encoders import RewardEncoders, find_semant
 from nextscale.jobs.reinforce.rewards import Judge, Pictures, Score, open_judge, score, try_judge
 from nextscale.jobs.reinforce.settings import USED_IMAGES, PluginReward, ReinforceSettings, Reward, TextReward
 from nextscale.jobs.train.loader import PackOrder
-from nextscale.jobs.train.loop import Task
-from nextscale.jobs.train.world import World
 from nextscale.model.scales import nearest
 from nextscale.model.transformer.layout import ImagePart
 from nextscale.model.transformer.writer import Request

@@ -32,6 +32,28 @@ from nextscale.jobs.common.charts.sheets import SampleRow, sample_grid
 from nextscale.jobs.common.charts.style import PAPER
 from nextscale.jobs.common.fingerprints.places import as_compared
 from nextscale.jobs.common.media.tensors import computing_on
+from nextscale.jobs.common.training.checkpoints.tensor_shards import NamedTensor
+from nextscale.jobs.common.training.launching.out_of_memory import for_batches
+from nextscale.jobs.common.training.launching.workers import run_loop
+from nextscale.jobs.common.training.loop import (
+    Task,
+    learning_rate,
+    shared_checkpoints,
+    sharing_task,
+    train_to_end,
+)
+from nextscale.jobs.common.training.optimizers.engine import start_engine
+from nextscale.jobs.common.training.precision import choose_training_dtype, how_to_compute
+from nextscale.jobs.common.training.process_group import Ending, SharedError, World
+from nextscale.jobs.common.training.reporting.publish import (
+    REWARD,
+    Row,
+    commit_training,
+    finish_training,
+    is_trained,
+    to_rows,
+)
+from nextscale.jobs.common.training.reporting.run_files import SCALE_METRIC
 from nextscale.jobs.common.vlm.settings import SPEED_ONLY
 from nextscale.jobs.generate.generator import of_images
 from nextscale.jobs.reinforce.groups import PRECISION_KEY, Group, Order, draw_groups, order_of
@@ -46,16 +68,7 @@ from nextscale.jobs.reinforce.settings import (
     ReinforceSettings,
     _reward_gpus,
 )
-from nextscale.jobs.train.engine import start_engine
-from nextscale.jobs.train.harness import run_loop
-from nextscale.jobs.train.loop import Task, learning_rate, shared_checkpoints, sharing_task, train_to_end
-from nextscale.jobs.train.out_of_memory import for_batches
-from nextscale.jobs.train.precision import choose_training_dtype, how_to_compute
-from nextscale.jobs.train.prose_loss import ProseWatch, is_prose_measured
-from nextscale.jobs.train.publish import REWARD, Row, commit_training, finish_training, is_trained, to_rows
-from nextscale.jobs.train.so_far import SCALE_METRIC
-from nextscale.jobs.train.tensor_shards import NamedTensor
-from nextscale.jobs.train.world import Ending, SharedError, World
+from nextscale.jobs.train.held_out.prose import ProseWatch, is_prose_measured
 from nextscale.model.grpo import Objective, PolicyLoss, add_losses, combined_advantages, policy_loss
 from nextscale.model.hub import PIN
 from nextscale.model.portable_ops import copy_to_device

@@ -36,18 +36,13 @@ from nextscale.jobs.common.formats.token_readers import PackReader
 from nextscale.jobs.common.media.tensors import computing_on
 from nextscale.jobs.common.runtime.prefetch import load_ahead, spare_cores
 from nextscale.jobs.common.runtime.units import release_idle_workers
-from nextscale.jobs.compat.legacy_trainings import continues_first_release
-from nextscale.jobs.train.base_model import base_of
-from nextscale.jobs.train.ceiling import LossCeiling
-from nextscale.jobs.train.checkpoints import KEPT, Saved, best_step, read_resumed
-from nextscale.jobs.train.document_losses import MOST_HELD_OUT as MOST_HELD_OUT
-from nextscale.jobs.train.document_losses import DocumentLoss, publish_document_losses
-from nextscale.jobs.train.engine import original_linear, start_engine
-from nextscale.jobs.train.family_losses import Source
-from nextscale.jobs.train.harness import run_loop
-from nextscale.jobs.train.held_out_watch import HeldOutWatch
-from nextscale.jobs.train.loader import Batch, PackLoader, PackOrder, Slot
-from nextscale.jobs.train.loop import (
+from nextscale.jobs.common.training.checkpoints.manager import KEPT, Saved, best_step, read_resumed
+from nextscale.jobs.common.training.checkpoints.merged_lora import FACTORS
+from nextscale.jobs.common.training.checkpoints.tensor_shards import NamedTensor
+from nextscale.jobs.common.training.divergence import LossCeiling
+from nextscale.jobs.common.training.launching.out_of_memory import for_stage
+from nextscale.jobs.common.training.launching.workers import run_loop
+from nextscale.jobs.common.training.loop import (
     Task,
     is_saved,
     learning_rate,
@@ -55,17 +50,13 @@ from nextscale.jobs.train.loop import (
     sharing_task,
     train_to_end,
 )
-from nextscale.jobs.train.merged_lora import FACTORS
-from nextscale.jobs.train.modality_losses import by_modality
-from nextscale.jobs.train.optimizer_settings import OPTIMIZERS
-from nextscale.jobs.train.out_of_memory import for_stage
-from nextscale.jobs.train.pack_shuffle import POSITIONS, find_first_position
-from nextscale.jobs.train.precision import PADDED_TO as PADDED_TO
-from nextscale.jobs.train.precision import choose_training_dtype
-from nextscale.jobs.train.precision import how_to_compute as how_to_compute
-from nextscale.jobs.train.prose_loss import ProseWatch, is_prose_measured
-from nextscale.jobs.train.prose_record import PROSE_METRIC
-from nextscale.jobs.train.publish import (
+from nextscale.jobs.common.training.optimizers.engine import original_linear, start_engine
+from nextscale.jobs.common.training.optimizers.settings import OPTIMIZERS
+from nextscale.jobs.common.training.precision import PADDED_TO as PADDED_TO
+from nextscale.jobs.common.training.precision import choose_training_dtype
+from nextscale.jobs.common.training.precision import how_to_compute as how_to_compute
+from nextscale.jobs.common.training.process_group import Ending, PastMetrics, SharedError, World
+from nextscale.jobs.common.training.reporting.publish import (
     METRICS,
     Row,
     commit_training,
@@ -73,6 +64,23 @@ from nextscale.jobs.train.publish import (
     is_trained,
     to_rows,
 )
+from nextscale.jobs.common.training.reporting.run_files import (
+    SCALE_METRIC,
+    measurements,
+    name_of,
+    training_of,
+)
+from nextscale.jobs.compat.legacy_trainings import continues_first_release
+from nextscale.jobs.train.base_model import base_of
+from nextscale.jobs.train.held_out.by_document import MOST_HELD_OUT as MOST_HELD_OUT
+from nextscale.jobs.train.held_out.by_document import DocumentLoss, publish_document_losses
+from nextscale.jobs.train.held_out.by_family import Source
+from nextscale.jobs.train.held_out.prose import ProseWatch, is_prose_measured
+from nextscale.jobs.train.held_out.prose_record import PROSE_METRIC
+from nextscale.jobs.train.held_out.watch import HeldOutWatch
+from nextscale.jobs.train.loader import Batch, PackLoader, PackOrder, Slot
+from nextscale.jobs.train.modality_losses import by_modality
+from nextscale.jobs.train.pack_shuffle import POSITIONS, find_first_position
 from nextscale.jobs.train.readings import size_stage
 from nextscale.jobs.train.sample_schedule import TrainingSamples
 from nextscale.jobs.train.settings import (
@@ -85,11 +93,8 @@ from nextscale.jobs.train.settings import (
     Stage,
     TrainSettings,
 )
-from nextscale.jobs.train.so_far import SCALE_METRIC, measurements, name_of, training_of
 from nextscale.jobs.train.start import first_checkpoint, start_model
-from nextscale.jobs.train.step_losses import average_losses, list_document_losses
-from nextscale.jobs.train.tensor_shards import NamedTensor
-from nextscale.jobs.train.world import Ending, PastMetrics, SharedError, World
+from nextscale.jobs.train.step_metrics import average_losses, list_document_losses
 from nextscale.model.hub import PIN
 from nextscale.model.transformer.experts import load_figures
 from nextscale.model.transformer.lora import SCALE, is_lora

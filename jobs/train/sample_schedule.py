@@ -12,8 +12,8 @@ from collections.abc import Callable
 import torch
 
 from nextscale.infra.hardware.freed_memory import release_freed_memory
-from nextscale.jobs.train.so_far import locate_samples, publish_samples
-from nextscale.jobs.train.world import Samples, World
+from nextscale.jobs.common.training.process_group import Samples, World
+from nextscale.jobs.common.training.reporting.run_files import locate_samples, publish_samples
 from nextscale.model.transformer.model import NextScaleTransformer
 
 Sampler = Callable[[NextScaleTransformer], dict[str, bytes]]

@@ -13,10 +13,10 @@ from nextscale.infra.config.section import Section, Weights, is_none
 from nextscale.infra.families import FAMILIES
 from nextscale.infra.outputs.document import Family
 from nextscale.jobs.common.models.settings import Model, SmallDecoderName
+from nextscale.jobs.common.training.optimizers.settings import OPTIMIZERS, OptimizerName
 from nextscale.jobs.evaluate.settings import Evaluation
 from nextscale.jobs.pack.settings import Packing, Portion
 from nextscale.jobs.tokenize.tokenizer.settings import Level
-from nextscale.jobs.train.optimizer_settings import OPTIMIZERS, OptimizerName
 
 Probability = Annotated[float, Field(ge=0, le=1)]
 _Times = Annotated[float, Field(gt=0, le=1e6)]

@@ -31,15 +31,15 @@ from nextscale.jobs.common.models.load import (
 )
 from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.common.models.stored import StoredTensors
+from nextscale.jobs.common.training.checkpoints.manager import Saved, read_checkpoints
+from nextscale.jobs.common.training.checkpoints.merged_lora import FACTORS
+from nextscale.jobs.common.training.loop import Task, task_of
+from nextscale.jobs.common.training.process_group import ALONE, World
+from nextscale.jobs.common.training.reporting.publish import publish_folder
+from nextscale.jobs.common.training.reporting.run_files import export_folder
 from nextscale.jobs.compat.legacy_trainings import keep_earlier_vocabulary
 from nextscale.jobs.train.base_model import Base, base_of
-from nextscale.jobs.train.checkpoints import Saved, read_checkpoints
-from nextscale.jobs.train.loop import Task, task_of
-from nextscale.jobs.train.merged_lora import FACTORS
-from nextscale.jobs.train.publish import publish_folder
 from nextscale.jobs.train.settings import Stage, TrainSettings
-from nextscale.jobs.train.so_far import export_folder
-from nextscale.jobs.train.world import ALONE, World
 from nextscale.model.meta_init import allocate, init_on_meta
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.model import NextScaleTransformer

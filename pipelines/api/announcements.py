@@ -41,7 +41,7 @@ def print_reuse_report(
     Returns:
         The total number of outputs of these assets, and the statuses of the outputs that are left to build.
     """
-    from nextscale.jobs.train.progress import read_standing
+    from nextscale.jobs.common.training.reporting.progress import read_standing
 
     outputs = [one for one in all_statuses(project, InstanceRecords(project, instance)) if one.asset in keys]
     for line in describe_training_caveats(project, outputs):

@@ -19,7 +19,7 @@ from nextscale.assets.tokenize.tokens import TOKENIZER
 from nextscale.infra.errors import UserError
 from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.infra.system.terminal_text import printable
-from nextscale.jobs.train.checkpoint_files import folder_of, read_receipt
+from nextscale.jobs.common.training.checkpoints.files import folder_of, read_receipt
 from nextscale.pipelines.api.build import RunResult, SharedData, build, build_experiment
 from nextscale.pipelines.workspace.data.data_differences import compare_data
 from nextscale.pipelines.workspace.home import Workspace
@@ -86,7 +86,9 @@ def continue_model(model: StoredModel, more: int, experiment: bool = False, adop
 
 def _fit_to_data(model: StoredModel, more: int, data: SharedData) -> Workspace:
     """Bring a model's packs up to date, and return the workspace that continues the model on them."""
-    from nextscale.jobs.train.checkpoints import find_intact_step  # This import loads torch.
+    from nextscale.jobs.common.training.checkpoints.manager import (
+        find_intact_step,  # This import loads torch.
+    )
 
     longer, key, end = prepare_continuation(model, more), model.place.asset.key, model.length + more
     if (step := find_intact_step(model.place.folder, end + 1)) is None:

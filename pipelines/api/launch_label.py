@@ -13,7 +13,7 @@ from nextscale.assets.partitions import Drops
 from nextscale.infra.errors import UserError
 from nextscale.infra.reporter import Reporter, SilentReporter
 from nextscale.infra.system.terminal_text import printable
-from nextscale.jobs.train.so_far import name_of
+from nextscale.jobs.common.training.reporting.run_files import name_of
 from nextscale.pipelines.workspace.models.labels import Label, change_label, check_label, read_labels, run_of
 
 

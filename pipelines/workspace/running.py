@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from nextscale.assets.home.running_jobs import RunningJob
 from nextscale.assets.planner.status import StageStatus
-from nextscale.jobs.train.progress import Standing, read_standing
+from nextscale.jobs.common.training.reporting.progress import Standing, read_standing
 
 _TRAININGS = ("training/", "tokenizer/", "diffusion/")
 

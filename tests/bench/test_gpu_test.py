@@ -54,7 +54,9 @@ def test_a_network_agrees_on_a_pretended_gpu_and_mixed_up_results_do_not(name):
 
 
 def test_muon_fails_its_check_without_autocast(monkeypatch):
-    monkeypatch.setattr("nextscale.jobs.train.engine.mixed_precision", lambda *_: nullcontext())
+    monkeypatch.setattr(
+        "nextscale.jobs.common.training.optimizers.engine.mixed_precision", lambda *_: nullcontext()
+    )
     with pytest.raises(AssertionError, match=r"multiplied in \{torch.float32\}"):
         CHECKS["Muon with passes"].compute("cpu", torch.bfloat16)
 

@@ -17,10 +17,10 @@ from tests.pipelines.pages.test_pages import addresses, visit
 import nextscale
 from nextscale.infra.errors import UserError
 from nextscale.jobs.common.formats.token_readers import PackReader
+from nextscale.jobs.common.training.reporting.run_files import measurements
 from nextscale.jobs.sample_data.scenes.sample import make_sample
-from nextscale.jobs.train.document_losses import read_document_losses
+from nextscale.jobs.train.held_out.by_document import read_document_losses
 from nextscale.jobs.train.loader import PackOrder
-from nextscale.jobs.train.so_far import measurements
 from nextscale.pipelines.cli.continue_training import continue_training
 from nextscale.pipelines.cli.forget import forget
 from nextscale.pipelines.workspace.home import resume

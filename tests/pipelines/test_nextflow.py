@@ -14,7 +14,7 @@ from transformers import AutoModelForCausalLM
 
 import nextscale
 from nextscale.infra.outputs.manifest import read_manifest
-from nextscale.jobs.train import prose_loss
+from nextscale.jobs.train.held_out import prose as prose_loss
 from nextscale.model.text import load_text_tokenizer
 
 pytestmark = pytest.mark.usefixtures("ray_session")

@@ -23,8 +23,8 @@ import nextscale
 from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.jobs.common.formats.curated_tars import captioned_units, iter_unit
 from nextscale.jobs.common.formats.tar_reader import CuratedTar
+from nextscale.jobs.common.training.reporting.run_files import measurements
 from nextscale.jobs.sample_data.scenes.sample import make_sample
-from nextscale.jobs.train.so_far import measurements
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.models.resolve import find_stored
 

@@ -22,7 +22,7 @@ from tests.waiting import wait_for_exit
 from nextscale.assets.home.project import Project
 from nextscale.assets.planner.plan import materialize_stale
 from nextscale.infra.config.settings import prepare_dagster_home
-from nextscale.jobs.train.progress import read_standing
+from nextscale.jobs.common.training.reporting.progress import read_standing
 
 pytestmark = pytest.mark.chaos
 

@@ -6,8 +6,8 @@ from tests.published import SD_VAE
 from tests.unified_inputs import STAGES, name_sources, shrink_captioned_steps, write_unified_inputs
 
 import nextscale
-from nextscale.jobs.train.family_losses import read_family_losses
-from nextscale.jobs.train.so_far import measurements
+from nextscale.jobs.common.training.reporting.run_files import measurements
+from nextscale.jobs.train.held_out.by_family import read_family_losses
 
 pytestmark = pytest.mark.chaos
 

@@ -10,7 +10,7 @@ from nextscale.assets.home.locate import Place
 from nextscale.assets.home.project import Project
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
-from nextscale.jobs.train.so_far import name_of
+from nextscale.jobs.common.training.reporting.run_files import name_of
 
 _FIXED = ("start_from", "trainable", "lora", "optimizer")
 """The stage settings that determine which tensors a checkpoint has, and what its frozen weights are."""

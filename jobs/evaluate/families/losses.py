@@ -10,11 +10,11 @@ from collections.abc import Sequence
 import torch
 from torch import Tensor
 
+from nextscale.jobs.common.training.precision import how_to_compute
 from nextscale.jobs.evaluate.families.held_out import Example
 from nextscale.jobs.generate.batch_size import merge_units
 from nextscale.jobs.generate.out_of_memory import in_batches
 from nextscale.jobs.generate.overflow import is_fp16
-from nextscale.jobs.train.precision import how_to_compute
 from nextscale.model.transformer.layout import ImagePart, Part, pack, position_count, with_begin
 from nextscale.model.transformer.model import NextScaleTransformer
 

@@ -10,6 +10,8 @@ import torch
 from pydantic import BaseModel
 
 from nextscale.jobs.common.models.resolve import find_export
+from nextscale.jobs.common.training.optimizers.settings import OPTIMIZERS
+from nextscale.jobs.common.training.precision import PADDED_TO
 from nextscale.jobs.generate.device import tokenizer_dtype
 from nextscale.jobs.plan.estimate import activations
 from nextscale.jobs.plan.estimate.activations import PROMPT_TOKENS, Learner, tokenizer_inference_bytes
@@ -32,8 +34,6 @@ from nextscale.jobs.reinforce.settings import Reinforcement, ReinforceSettings, 
 from nextscale.jobs.tokenize.diffusion.settings import DiffusionSettings, DiffusionStage
 from nextscale.jobs.tokenize.semantic.settings import SemanticEncoder, SemanticSettings
 from nextscale.jobs.tokenize.tokenizer.settings import TokenizerSettings, TokenizerShared
-from nextscale.jobs.train.optimizer_settings import OPTIMIZERS
-from nextscale.jobs.train.precision import PADDED_TO
 from nextscale.jobs.train.settings import Lora, Stage, TrainSettings
 from nextscale.model.transformer.attention import has_flex_attention
 

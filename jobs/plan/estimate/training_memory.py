@@ -9,10 +9,10 @@ from functools import cache
 import torch
 from torch import Tensor
 
+from nextscale.jobs.common.training.optimizers.deepspeed_setup import MOST_IN_BUCKET, MOST_IN_LONE_BUCKET
+from nextscale.jobs.common.training.optimizers.settings import ADAMW, OPTIMIZERS
 from nextscale.jobs.plan.estimate import activations
 from nextscale.jobs.plan.estimate.activations import Learner, count_parameters
-from nextscale.jobs.train.deepspeed_setup import MOST_IN_BUCKET, MOST_IN_LONE_BUCKET
-from nextscale.jobs.train.optimizer_settings import ADAMW, OPTIMIZERS
 from nextscale.model.meta_init import init_on_meta
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer import TokenizerConfig

@@ -67,7 +67,9 @@ def _list_trainings(recipe: Recipe, pending: Collection[str]) -> Iterator[_Train
 def _describe_training(recipe: Recipe, training: _Training, gpus: int) -> Iterator[str]:
     section, workers, free = training.section, training.workers, gpus - training.actor_gpus
     if free > 0:
-        from nextscale.jobs.train.harness import place_workers  # Only a run on GPUs pays for importing torch.
+        from nextscale.jobs.common.training.launching.workers import (
+            place_workers,  # Only a run on GPUs pays for importing torch.
+        )
 
         each = 1.0 if recipe.device == "cuda" else None
         team = place_workers(workers, training.min_workers or workers, each, free)

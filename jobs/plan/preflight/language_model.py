@@ -11,8 +11,8 @@ from nextscale.jobs.common.models.settings import LANGUAGE_MODELS
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.plan.estimate.activations import count_parameters
 from nextscale.jobs.plan.estimate.network_sizes import shapes_of
-from nextscale.jobs.train.prose_loss import starts_from_language_model
-from nextscale.jobs.train.prose_record import MAX_LEARNING_RATE
+from nextscale.jobs.train.held_out.prose import starts_from_language_model
+from nextscale.jobs.train.held_out.prose_record import MAX_LEARNING_RATE
 from nextscale.model.meta_init import init_on_meta
 from nextscale.model.transformer.model import NextScaleTransformer
 

@@ -70,7 +70,7 @@ def _add_language_models(
     """Extend the error of a job that does not fit by the smaller language models with which it would."""
     from nextscale.jobs.plan.estimate.memory_fit import Fitter
     from nextscale.jobs.plan.preflight.language_model import suggest_language_models
-    from nextscale.jobs.train.prose_loss import starts_from_language_model
+    from nextscale.jobs.train.held_out.prose import starts_from_language_model
 
     def fits(other: Recipe) -> bool:
         return not any(one.problem for one in Fitter(other, hardware).fit(key, settings)[1])

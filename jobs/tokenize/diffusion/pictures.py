@@ -15,6 +15,8 @@ from torch.nn import functional
 
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.document import Document, TextSegment, format_id
+from nextscale.jobs.common.training.loop import Task
+from nextscale.jobs.common.training.process_group import SharedError
 from nextscale.jobs.tokenize.diffusion.settings import UPSCALE, DiffusionSettings
 from nextscale.jobs.tokenize.tokenizer.dataset import (
     BatchOrder,
@@ -24,8 +26,6 @@ from nextscale.jobs.tokenize.tokenizer.dataset import (
     hold_out_images,
     to_buckets,
 )
-from nextscale.jobs.train.loop import Task
-from nextscale.jobs.train.world import SharedError
 from nextscale.model.scales import ScaleSchedule, nearest
 
 

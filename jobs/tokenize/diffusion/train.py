@@ -26,6 +26,19 @@ from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.media.tensors import computing_on
 from nextscale.jobs.common.models.load import load_tokenizer, model_folder, tokenizer_config
+from nextscale.jobs.common.training.checkpoints.manager import Checkpoints
+from nextscale.jobs.common.training.launching.out_of_memory import for_batches
+from nextscale.jobs.common.training.launching.workers import run_loop
+from nextscale.jobs.common.training.loop import Task, is_sound, learning_rate, task_of, train_to_end
+from nextscale.jobs.common.training.optimizers.state import moments, restore_moments
+from nextscale.jobs.common.training.process_group import Ending, SharedError, World
+from nextscale.jobs.common.training.reporting.publish import (
+    Row,
+    commit_training,
+    finish_training,
+    is_trained,
+    to_rows,
+)
 from nextscale.jobs.tokenize.diffusion.decoder import DecoderConfig, DiffusionDecoder, outline, require_memory
 from nextscale.jobs.tokenize.diffusion.pictures import TrainingPictures, shrunk
 from nextscale.jobs.tokenize.diffusion.published import Published
@@ -34,13 +47,6 @@ from nextscale.jobs.tokenize.tokenizer.dataset import (
     Batch,
     decoding_workers,
 )
-from nextscale.jobs.train.checkpoints import Checkpoints
-from nextscale.jobs.train.harness import run_loop
-from nextscale.jobs.train.loop import Task, is_sound, learning_rate, task_of, train_to_end
-from nextscale.jobs.train.moments import moments, restore_moments
-from nextscale.jobs.train.out_of_memory import for_batches
-from nextscale.jobs.train.publish import Row, commit_training, finish_training, is_trained, to_rows
-from nextscale.jobs.train.world import Ending, SharedError, World
 from nextscale.model.tokenizer import TokenizerConfig
 from nextscale.model.transformer.checkpoint import WEIGHTS_FILE
 

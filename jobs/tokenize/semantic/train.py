@@ -29,6 +29,20 @@ from nextscale.jobs.common.charts.sheets import contact_sheet
 from nextscale.jobs.common.encoders.encoder import TrainedOn
 from nextscale.jobs.common.media.tensors import computing_on, mixed_precision, to_images
 from nextscale.jobs.common.models.load import load_text, preset_config, published_folder
+from nextscale.jobs.common.training.checkpoints.manager import Checkpoints
+from nextscale.jobs.common.training.launching.out_of_memory import for_whole_batch
+from nextscale.jobs.common.training.launching.workers import run_loop
+from nextscale.jobs.common.training.loop import Task, is_sound, learning_rate, task_of, train_to_end
+from nextscale.jobs.common.training.optimizers.muon import Muon
+from nextscale.jobs.common.training.optimizers.state import moments, restore_moments
+from nextscale.jobs.common.training.process_group import Ending, World
+from nextscale.jobs.common.training.reporting.publish import (
+    Row,
+    commit_training,
+    finish_training,
+    is_trained,
+    to_rows,
+)
 from nextscale.jobs.curate.catalogue import set_column
 from nextscale.jobs.curate.redaction.apply import redact
 from nextscale.jobs.tokenize.semantic.dataset import (
@@ -41,14 +55,6 @@ from nextscale.jobs.tokenize.semantic.dataset import (
 )
 from nextscale.jobs.tokenize.semantic.settings import SemanticSettings
 from nextscale.jobs.tokenize.tokenizer.dataset import hold_out
-from nextscale.jobs.train.checkpoints import Checkpoints
-from nextscale.jobs.train.harness import run_loop
-from nextscale.jobs.train.loop import Task, is_sound, learning_rate, task_of, train_to_end
-from nextscale.jobs.train.moments import moments, restore_moments
-from nextscale.jobs.train.muon import Muon
-from nextscale.jobs.train.out_of_memory import for_whole_batch
-from nextscale.jobs.train.publish import Row, commit_training, finish_training, is_trained, to_rows
-from nextscale.jobs.train.world import Ending, World
 from nextscale.model.semantic import (
     CONTEXT,
     embed_images,

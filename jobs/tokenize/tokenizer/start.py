@@ -13,9 +13,9 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.common.encoders.encoder_kind import FIX, SEMANTIC_SETTING
 from nextscale.jobs.common.models.errors import blame_setting
 from nextscale.jobs.common.models.load import load_tokenizer, published_folder
+from nextscale.jobs.common.training.loop import Task
 from nextscale.jobs.tokenize.tokenizer.settings import TokenizerSettings
 from nextscale.jobs.tokenize.tokenizer.sizes import sized_preset
-from nextscale.jobs.train.loop import Task
 from nextscale.model.encoder_config import read_encoder_config
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig

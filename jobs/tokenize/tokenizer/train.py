@@ -25,6 +25,19 @@ from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.formats.curated_tars import LARGEST_SQUARE
 from nextscale.jobs.common.media.images import MAX_ENLARGEMENT
 from nextscale.jobs.common.media.tensors import computing_on, mixed_precision
+from nextscale.jobs.common.training.checkpoints.manager import Checkpoints
+from nextscale.jobs.common.training.launching.out_of_memory import for_batches
+from nextscale.jobs.common.training.launching.workers import run_loop
+from nextscale.jobs.common.training.loop import Task, is_sound, learning_rate, task_of, train_to_end
+from nextscale.jobs.common.training.optimizers.state import moments, restore_moments
+from nextscale.jobs.common.training.process_group import Ending, World
+from nextscale.jobs.common.training.reporting.publish import (
+    Row,
+    commit_training,
+    finish_training,
+    is_trained,
+    to_rows,
+)
 from nextscale.jobs.tokenize.tokenizer.dataset import (
     Batch,
     BatchOrder,
@@ -40,13 +53,6 @@ from nextscale.jobs.tokenize.tokenizer.gradient import GradientAccumulator
 from nextscale.jobs.tokenize.tokenizer.image_table import ImageTable
 from nextscale.jobs.tokenize.tokenizer.settings import TokenizerSettings
 from nextscale.jobs.tokenize.tokenizer.start import build, configure, require_start, start
-from nextscale.jobs.train.checkpoints import Checkpoints
-from nextscale.jobs.train.harness import run_loop
-from nextscale.jobs.train.loop import Task, is_sound, learning_rate, task_of, train_to_end
-from nextscale.jobs.train.moments import moments, restore_moments
-from nextscale.jobs.train.out_of_memory import for_batches
-from nextscale.jobs.train.publish import Row, commit_training, finish_training, is_trained, to_rows
-from nextscale.jobs.train.world import Ending, World
 from nextscale.model.scales import ScaleSchedule, nearest
 from nextscale.model.tokenizer import ImageTokenizer
 from nextscale.model.tokenizer.codebook import revive_dead_codes

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING
 
 from nextscale.infra.families import FAMILIES
 from nextscale.infra.outputs.manifest import read_manifest
-from nextscale.jobs.train.family_losses import FamilyLoss, Source, read_family_losses
+from nextscale.jobs.train.held_out.by_family import FamilyLoss, Source, read_family_losses
 from nextscale.pipelines.api.suggested_commands import command
 
 if TYPE_CHECKING:

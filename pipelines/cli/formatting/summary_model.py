@@ -8,9 +8,9 @@ from typing import TYPE_CHECKING, Any
 
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.manifest import Output, read_manifest, read_table
+from nextscale.jobs.common.training.reporting.run_files import name_of
 from nextscale.jobs.evaluate.overview.settings import OVERVIEW
 from nextscale.jobs.evaluate.tasks.settings import TASKS
-from nextscale.jobs.train.so_far import name_of
 from nextscale.pipelines.api.first_samples import sample_grid_of
 from nextscale.pipelines.api.result_lines import describe_training, format_count
 from nextscale.pipelines.api.suggested_commands import shorten_path

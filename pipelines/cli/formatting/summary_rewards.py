@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING
 
 from nextscale.assets.train.reward_changes import RewardChange, describe_variety, read_changes
 from nextscale.infra.outputs.manifest import Output, read_manifest
+from nextscale.jobs.common.training.reporting.run_files import name_of
 from nextscale.jobs.reinforce.settings import COMPARISON
-from nextscale.jobs.train.so_far import name_of
 from nextscale.pipelines.api.suggested_commands import command, shorten_path
 
 if TYPE_CHECKING:

@@ -16,7 +16,7 @@ from nextscale.assets.lineage.trace import Packed, RecordTrace
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.manifest import find_manifest
-from nextscale.jobs.train.so_far import name_of
+from nextscale.jobs.common.training.reporting.run_files import name_of
 from nextscale.pipelines.pages.common.model_snapshot import view_as_model
 from nextscale.pipelines.pages.common.snapshot import Snapshot
 from nextscale.pipelines.pages.site import link

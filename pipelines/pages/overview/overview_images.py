@@ -15,7 +15,7 @@ from fastapi.responses import RedirectResponse
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
-from nextscale.jobs.train.progress import running_trainings
+from nextscale.jobs.common.training.reporting.progress import running_trainings
 from nextscale.pipelines.pages.common.home_models import find_home_model, open_for_request
 from nextscale.pipelines.pages.common.snapshot import Snapshot, Stage
 from nextscale.pipelines.pages.data.catalogues import Search

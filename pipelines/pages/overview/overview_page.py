@@ -18,8 +18,8 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.families import SPECS
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.manifest import Output, digest
-from nextscale.jobs.train.progress import read_standing
-from nextscale.jobs.train.so_far import name_of
+from nextscale.jobs.common.training.reporting.progress import read_standing
+from nextscale.jobs.common.training.reporting.run_files import name_of
 from nextscale.pipelines.pages.common.home_models import open_for_request
 from nextscale.pipelines.pages.common.snapshot import Snapshot, Stage
 from nextscale.pipelines.pages.data.add_data import is_empty, start

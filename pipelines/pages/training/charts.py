@@ -16,7 +16,7 @@ import numpy as np
 import numpy.typing as npt
 from fastapi import APIRouter, Query
 
-from nextscale.jobs.train.family_losses import read_family_curves
+from nextscale.jobs.train.held_out.by_family import read_family_curves
 from nextscale.pipelines.pages.site import Here, link
 from nextscale.pipelines.pages.training.watching import Run, TrainingSnapshot, folder_of
 from nextscale.pipelines.workspace.models.comparison import CurveSource

@@ -15,8 +15,8 @@ from fastapi.responses import RedirectResponse
 from nextscale.infra.config.settings import dagster_home
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
-from nextscale.jobs.train.progress import running_trainings
-from nextscale.jobs.train.stopping import ask_to_stop
+from nextscale.jobs.common.training.launching.stopping import ask_to_stop
+from nextscale.jobs.common.training.reporting.progress import running_trainings
 from nextscale.pipelines.api.adoption import find_adopted_recipe
 from nextscale.pipelines.cli.arguments.output_file import require_new_folder
 from nextscale.pipelines.pages.common.home_models import find_home_model, open_for_request

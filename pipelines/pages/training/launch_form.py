@@ -15,7 +15,7 @@ from fastapi import HTTPException
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.train.so_far import weights_name
+from nextscale.jobs.common.training.reporting.run_files import weights_name
 from nextscale.pipelines.pages.common.home_models import find_home_model, open_for_request
 from nextscale.pipelines.pages.common.snapshot import Snapshot
 from nextscale.pipelines.pages.training.launch_request import Hyperparameters

@@ -23,7 +23,7 @@ from nextscale.infra.config.settings import dagster_home
 from nextscale.infra.errors import UserError, one_line
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.formats import require_json_format
-from nextscale.jobs.train.progress import running_trainings
+from nextscale.jobs.common.training.reporting.progress import running_trainings
 from nextscale.pipelines.pages.common.running_command import RunningCommand
 from nextscale.pipelines.pages.training.launch_request import LaunchRequest, prepare_command
 

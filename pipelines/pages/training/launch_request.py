@@ -15,7 +15,7 @@ from nextscale.assets.home.history.recipes import read_archived, recipe_id
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import format_id, parse_id
-from nextscale.jobs.train.so_far import training_of, weights_name
+from nextscale.jobs.common.training.reporting.run_files import training_of, weights_name
 from nextscale.pipelines.pages.common.home_models import find_home_model
 from nextscale.pipelines.workspace.home import Workspace, resume
 from nextscale.pipelines.workspace.models.comparison import format_yaml

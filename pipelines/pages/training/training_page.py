@@ -14,10 +14,10 @@ from nextscale.assets.home.running_jobs import find_running_jobs
 from nextscale.assets.train.reward_changes import describe_variety, read_changes
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.manifest import Output, digest, read_table
+from nextscale.jobs.common.training.reporting.progress import running_trainings
+from nextscale.jobs.common.training.reporting.run_files import METRICS
 from nextscale.jobs.evaluate.metrics_table import tabulate
 from nextscale.jobs.reinforce.settings import COMPARISON
-from nextscale.jobs.train.progress import running_trainings
-from nextscale.jobs.train.so_far import METRICS
 from nextscale.pipelines.pages.common.home_models import open_for_request
 from nextscale.pipelines.pages.common.snapshot import Snapshot
 from nextscale.pipelines.pages.data.pictures import address

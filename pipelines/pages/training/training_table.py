@@ -7,8 +7,8 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from nextscale.jobs.train.progress import read_standing
-from nextscale.jobs.train.so_far import training_of, weights_name
+from nextscale.jobs.common.training.reporting.progress import read_standing
+from nextscale.jobs.common.training.reporting.run_files import training_of, weights_name
 from nextscale.pipelines.workspace.models.comparison import format_yaml
 from nextscale.pipelines.workspace.models.labels import Label, get_title, run_of
 from nextscale.pipelines.workspace.models.ranking import Losses, find_best, read_model_losses

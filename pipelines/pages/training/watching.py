@@ -9,8 +9,8 @@ from typing import Annotated, Any
 from fastapi import APIRouter, HTTPException, Query, Response
 
 from nextscale.infra.files import storage
-from nextscale.jobs.train.progress import CURVES, Standing, read_standing
-from nextscale.jobs.train.so_far import METRICS, sampled_steps, samples_at
+from nextscale.jobs.common.training.reporting.progress import CURVES, Standing, read_standing
+from nextscale.jobs.common.training.reporting.run_files import METRICS, sampled_steps, samples_at
 from nextscale.pipelines.pages.common.chart_lock import CHART_LOCK
 from nextscale.pipelines.pages.site import Here, link
 from nextscale.pipelines.workspace.models.labels import run_of

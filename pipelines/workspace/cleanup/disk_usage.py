@@ -12,9 +12,9 @@ from nextscale.assets.home.history.stored import AREAS
 from nextscale.assets.home.running_jobs import find_running_jobs
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
+from nextscale.jobs.common.training.reporting.progress import running_trainings
+from nextscale.jobs.common.training.reporting.run_files import name_of
 from nextscale.jobs.tokenize.tokenizer.settings import GPU_LATENTS
-from nextscale.jobs.train.progress import running_trainings
-from nextscale.jobs.train.so_far import name_of
 from nextscale.pipelines.workspace.home import Workspace
 
 _FILE = re.compile(r"(?P<output>[^/]+/.+?/[0-9a-f]{16})/(?:(?P<part>checkpoints|exports)/step-[0-9-]+/)?")

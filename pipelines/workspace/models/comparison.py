@@ -18,8 +18,8 @@ from nextscale.assets.home.locate import Place
 from nextscale.infra.errors import UserError
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.variants_section import BASELINE
+from nextscale.jobs.common.training.reporting.run_files import name_of, weights_name
 from nextscale.jobs.reinforce.settings import NAME as RL
-from nextscale.jobs.train.so_far import name_of, weights_name
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.models.compared_metrics import Metric, SeedValues
 from nextscale.pipelines.workspace.models.family_comparison import (

@@ -12,7 +12,7 @@ from nextscale.pipelines.workspace.models.series import HELD_OUT_LOSS, read_seri
 from nextscale.pipelines.workspace.models.stored_model import StoredModel
 
 if TYPE_CHECKING:
-    from nextscale.jobs.train.document_losses import DocumentLoss
+    from nextscale.jobs.train.held_out.by_document import DocumentLoss
 
 _TOTAL = "held-out loss"
 _RATIOS = {
@@ -37,7 +37,7 @@ class HeldOutComparison:
 
 def compare_held_out(first: StoredModel, second: StoredModel) -> HeldOutComparison:
     """Find out whether two models' held-out losses are comparable, and else compute some that are."""
-    from nextscale.jobs.train.document_losses import read_document_losses
+    from nextscale.jobs.train.held_out.by_document import read_document_losses
 
     models, every = (first, second), tuple(_RATIOS)
     steps = [step for model in models if (step := _find_measured_step(model))]
@@ -115,7 +115,7 @@ def _have_same_documents(
 def _hash_packed(model: StoredModel) -> list[str]:
     """Hash the documents in a model's held-out packs, if those exist and all of them were measured."""
     from nextscale.jobs.common.formats.token_readers import PackReader
-    from nextscale.jobs.train.document_losses import MOST_HELD_OUT, hash_document
+    from nextscale.jobs.train.held_out.by_document import MOST_HELD_OUT, hash_document
 
     if not model.packs or is_removed(model.packs) or not find_manifest(model.packs):
         return []

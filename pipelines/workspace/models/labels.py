@@ -20,7 +20,7 @@ from nextscale.infra.outputs.formats import require_json_format
 from nextscale.infra.outputs.manifest import MANIFEST
 from nextscale.infra.system.alive import in_turn
 from nextscale.jobs.common.fingerprints.shipped_models import shipped_models
-from nextscale.jobs.train.so_far import name_of
+from nextscale.jobs.common.training.reporting.run_files import name_of
 
 FILE = "recipes/labels.json"
 
@@ -155,7 +155,7 @@ def _find_name_problem(name: str) -> str | None:
 
 def _has_model(folder: str) -> bool:
     """Return whether the training in a folder is running, has finished, or has written a checkpoint."""
-    from nextscale.jobs.train.progress import read_standing
+    from nextscale.jobs.common.training.reporting.progress import read_standing
 
     if storage.exists(storage.join(folder, MANIFEST)):
         return True

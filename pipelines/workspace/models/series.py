@@ -15,9 +15,9 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from nextscale.infra.files import storage
-from nextscale.jobs.train.family_losses import read_family_curves
-from nextscale.jobs.train.progress import CURVES, read_progress, read_standing
-from nextscale.jobs.train.so_far import METRICS, measurements
+from nextscale.jobs.common.training.reporting.progress import CURVES, read_progress, read_standing
+from nextscale.jobs.common.training.reporting.run_files import METRICS, measurements
+from nextscale.jobs.train.held_out.by_family import read_family_curves
 
 LOSS, HELD_OUT_LOSS = CURVES
 

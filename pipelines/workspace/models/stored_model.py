@@ -23,15 +23,21 @@ from nextscale.jobs.common.fingerprints.places import map_places
 from nextscale.jobs.common.models.exported import Exported, words_in
 from nextscale.jobs.common.models.resolve import exported_with
 from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.training.checkpoints.files import files_by_step, is_finished
+from nextscale.jobs.common.training.reporting.progress import read_progress
+from nextscale.jobs.common.training.reporting.run_files import (
+    export_folder,
+    name_of,
+    sampled_steps,
+    samples_at,
+    training_of,
+)
 from nextscale.jobs.evaluate.settings import Evaluation
 from nextscale.jobs.generate.serve.settings import Trained
 from nextscale.jobs.ingest.sources.settings import Drawn, SceneTextsSource
 from nextscale.jobs.reinforce.settings import NAME as RL
 from nextscale.jobs.tokenize.diffusion.settings import Refiner
-from nextscale.jobs.train.checkpoint_files import files_by_step, is_finished
-from nextscale.jobs.train.progress import read_progress
 from nextscale.jobs.train.settings import BEST, steps_in
-from nextscale.jobs.train.so_far import export_folder, name_of, sampled_steps, samples_at, training_of
 from nextscale.pipelines.compat.unrecorded_models import have_same_codes, likely_recipe, nearest_tokenizer
 from nextscale.pipelines.workspace.models.labels import Label, change_label, read_labels, run_of
 
@@ -187,7 +193,9 @@ class StoredModel:
         if not (steps := steps_in(step)):
             raise UserError(f"no step {step!r}", "--step", "Write a number, several (400+500), or best")
         if steps == (BEST,):
-            from nextscale.jobs.train.checkpoints import best_step  # This import loads torch.
+            from nextscale.jobs.common.training.checkpoints.manager import (
+                best_step,  # This import loads torch.
+            )
 
             steps = (best_step(self.place.folder),)
         return replace(self, step=steps)
@@ -358,8 +366,8 @@ class StoredModel:
         from nextscale.assets.home.history.resumed import find_inherited_inputs
         from nextscale.assets.home.project import Project
         from nextscale.jobs.common.models.load import load_transformer
+        from nextscale.jobs.common.training.loop import task_of
         from nextscale.jobs.reinforce.policy import start_policy
-        from nextscale.jobs.train.loop import task_of
         from nextscale.jobs.train.start import export, start_stage
 
         place = replace(self.place, upstream=self.place.upstream | {_JOINT: [self.joint]})

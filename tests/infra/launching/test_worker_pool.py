@@ -19,7 +19,7 @@ from nextscale.infra.outputs.manifest import Output, Receipt
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.runtime.loaded_models import keep_loaded
 from nextscale.jobs.common.runtime.units import Unit, run_units
-from nextscale.jobs.train.harness import Team, find_room
+from nextscale.jobs.common.training.launching.workers import Team, find_room
 
 cloudpickle.register_pickle_by_value(sys.modules[__name__])
 

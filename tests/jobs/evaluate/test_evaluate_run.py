@@ -24,6 +24,8 @@ from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import Manifest, read_table
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.models.load import load_transformer
+from nextscale.jobs.common.training.checkpoints.manager import Checkpoints
+from nextscale.jobs.common.training.process_group import ALONE
 from nextscale.jobs.evaluate.run import figures, run, score
 from nextscale.jobs.evaluate.settings import EvaluateSettings, Evaluation
 from nextscale.jobs.sample_data.scenes.draw import draw
@@ -31,8 +33,6 @@ from nextscale.jobs.sample_data.scenes.prompts import chance_level, fixed_prompt
 from nextscale.jobs.sample_data.scenes.sample import make_sample
 from nextscale.jobs.sample_data.scenes.truth import Truth
 from nextscale.jobs.sample_data.scenes.world import sample_scene
-from nextscale.jobs.train.checkpoints import Checkpoints
-from nextscale.jobs.train.world import ALONE
 
 pytestmark = pytest.mark.integration
 

@@ -22,6 +22,8 @@ from tests.waiting import wait_for_exit
 from nextscale.infra.errors import UserError
 from nextscale.infra.outputs.manifest import Manifest, read_table
 from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.common.training.loop import Task
+from nextscale.jobs.common.training.process_group import ALONE
 from nextscale.jobs.generate.generator import Generator, of_images
 from nextscale.jobs.reinforce.actors import Actors, publish
 from nextscale.jobs.reinforce.groups import Group, draw, order_of
@@ -31,8 +33,6 @@ from nextscale.jobs.reinforce.rollouts import Rollouts
 from nextscale.jobs.reinforce.settings import Reinforcement, ReinforceSettings
 from nextscale.jobs.sample_data.scenes.prompts import fixed_prompts
 from nextscale.jobs.tokenize.tokenizer.settings import Level
-from nextscale.jobs.train.loop import Task
-from nextscale.jobs.train.world import ALONE
 from nextscale.model.transformer import layout
 from nextscale.model.transformer.adapter import adapted
 from nextscale.model.transformer.scoring import code_log_probabilities

@@ -16,12 +16,12 @@ from tests.waiting import wait_until
 from nextscale.infra.errors import UserError
 from nextscale.infra.outputs.manifest import Manifest, read_table
 from nextscale.jobs.common.models.load import load_transformer
+from nextscale.jobs.common.training.checkpoints.manager import continued_runs
+from nextscale.jobs.common.training.loop import SPIKE, largest_norm
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.reinforce.rewards import TRIED, ServedJudge
 from nextscale.jobs.reinforce.settings import ServedReward
 from nextscale.jobs.sample_data.scenes.sample import make_sample
-from nextscale.jobs.train.checkpoints import continued_runs
-from nextscale.jobs.train.loop import SPIKE, largest_norm
 
 pytestmark = pytest.mark.integration
 

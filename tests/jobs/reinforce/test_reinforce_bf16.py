@@ -7,9 +7,9 @@ import torch
 import torch.distributed as dist
 
 from nextscale.jobs.common.models.load import load_transformer
+from nextscale.jobs.common.training.optimizers.deepspeed_setup import import_deepspeed
+from nextscale.jobs.common.training.optimizers.engine import start_engine
 from nextscale.jobs.reinforce import run
-from nextscale.jobs.train.deepspeed_setup import import_deepspeed
-from nextscale.jobs.train.engine import start_engine
 from nextscale.model.tokenizer import ImageTokenizer
 
 

@@ -17,12 +17,12 @@ from nextscale.infra.launching.launch import InProcessLauncher
 from nextscale.infra.outputs.manifest import read_table
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.common.training.loop import Task
+from nextscale.jobs.common.training.loss_scale import INITIAL_SCALE
 from nextscale.jobs.reinforce.groups import count_groups_at_once, draw, draw_groups, order_of
 from nextscale.jobs.reinforce.policy import start_generator
 from nextscale.jobs.reinforce.prompts import Prompt
 from nextscale.jobs.reinforce.settings import Reinforcement, ReinforceSettings, ServedReward
-from nextscale.jobs.train.loop import Task
-from nextscale.jobs.train.loss_scale import INITIAL_SCALE
 from nextscale.model.transformer.loss import OutputHead
 
 

@@ -32,8 +32,8 @@ from nextscale.jobs.common.formats.schemas import (
     with_metadata,
 )
 from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.common.training.reporting.publish import publish_folder
 from nextscale.jobs.pack.settings import Packing
-from nextscale.jobs.train.publish import publish_folder
 from nextscale.jobs.train.settings import Stage, TrainSettings
 from nextscale.model.scales import ScaleSchedule, square
 from nextscale.model.text import load_text_tokenizer

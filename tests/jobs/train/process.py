@@ -19,11 +19,11 @@ import torch.distributed as dist
 from torch import nn
 
 from nextscale.infra.job import JobSpec
+from nextscale.jobs.common.training.loop import task_of
+from nextscale.jobs.common.training.optimizers.engine import start_engine
+from nextscale.jobs.common.training.process_group import World
 from nextscale.jobs.train import run
-from nextscale.jobs.train.engine import start_engine
-from nextscale.jobs.train.loop import task_of
 from nextscale.jobs.train.settings import TrainSettings
-from nextscale.jobs.train.world import World
 from nextscale.model.transformer.model import NextScaleTransformer
 
 _PATIENCE = timedelta(minutes=30)

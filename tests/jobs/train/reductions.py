@@ -14,9 +14,9 @@ from documents import CONFIG, WIDE, image, make_model, text
 from torch.utils._python_dispatch import TorchDispatchMode
 from torch.utils._pytree import tree_leaves
 
-from nextscale.jobs.train import engine as engines
-from nextscale.jobs.train.checkpoints import Checkpoints, read_checkpoint
-from nextscale.jobs.train.world import World
+from nextscale.jobs.common.training.checkpoints.manager import Checkpoints, read_checkpoint
+from nextscale.jobs.common.training.optimizers import engine as engines
+from nextscale.jobs.common.training.process_group import World
 from nextscale.model.transformer.layout import pack
 
 LAYERS = 8

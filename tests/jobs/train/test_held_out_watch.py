@@ -19,10 +19,10 @@ from nextscale.jobs.common.formats.schemas import (
     to_row,
     with_metadata,
 )
-from nextscale.jobs.train.checkpoints import best_step, finished_steps
-from nextscale.jobs.train.document_losses import DocumentLoss
-from nextscale.jobs.train.family_losses import Source, read_family_losses
-from nextscale.jobs.train.held_out_watch import HeldOutWatch
+from nextscale.jobs.common.training.checkpoints.manager import best_step, finished_steps
+from nextscale.jobs.train.held_out.by_document import DocumentLoss
+from nextscale.jobs.train.held_out.by_family import Source, read_family_losses
+from nextscale.jobs.train.held_out.watch import HeldOutWatch
 from nextscale.jobs.train.run import run
 
 STEPS = 16

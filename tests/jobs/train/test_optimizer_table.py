@@ -4,9 +4,9 @@ import pytest
 import torch
 from documents import image, make_model, text
 
-from nextscale.jobs.train.engine import start_engine
-from nextscale.jobs.train.optimizer_settings import OPTIMIZERS, OptimizerSpec
-from nextscale.jobs.train.world import World
+from nextscale.jobs.common.training.optimizers.engine import start_engine
+from nextscale.jobs.common.training.optimizers.settings import OPTIMIZERS, OptimizerSpec
+from nextscale.jobs.common.training.process_group import World
 from nextscale.model.transformer.layout import pack
 
 ALONE = World(0, 1, torch.device("cpu"), print)

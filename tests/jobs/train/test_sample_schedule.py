@@ -7,14 +7,14 @@ from tests.jobs.support import LEVEL
 from tests.jobs.train.test_train_watched import At, files
 
 from nextscale.infra.reporter import SilentReporter
+from nextscale.jobs.common.training.process_group import alone
+from nextscale.jobs.common.training.reporting.run_files import sampled_steps, samples_at
 from nextscale.jobs.evaluate import watched
 from nextscale.jobs.evaluate.settings import Evaluation
 from nextscale.jobs.train import sample_schedule
 from nextscale.jobs.train.run import run
 from nextscale.jobs.train.sample_schedule import TrainingSamples
 from nextscale.jobs.train.settings import Previews
-from nextscale.jobs.train.so_far import sampled_steps, samples_at
-from nextscale.jobs.train.world import alone
 
 
 @pytest.fixture

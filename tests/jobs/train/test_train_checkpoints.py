@@ -14,11 +14,11 @@ from botocore.exceptions import ConnectionClosedError
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.manifest import Output
-from nextscale.jobs.train import checkpoints
-from nextscale.jobs.train.checkpoint_files import folder_of, read_receipt
-from nextscale.jobs.train.checkpoints import Checkpoints, Saved, read_checkpoint
-from nextscale.jobs.train.tensor_shards import TensorShard
-from nextscale.jobs.train.world import World, alone
+from nextscale.jobs.common.training.checkpoints import manager as checkpoints
+from nextscale.jobs.common.training.checkpoints.files import folder_of, read_receipt
+from nextscale.jobs.common.training.checkpoints.manager import Checkpoints, Saved, read_checkpoint
+from nextscale.jobs.common.training.checkpoints.tensor_shards import TensorShard
+from nextscale.jobs.common.training.process_group import World, alone
 
 FILES = ("rank-00000-000.safetensors", "metrics.parquet", "rank-00000.json")
 

@@ -15,8 +15,8 @@ from PIL import Image
 from tensorboard.backend.event_processing.event_accumulator import EventAccumulator
 
 from nextscale.infra.files import storage
-from nextscale.jobs.train import curves as module
-from nextscale.jobs.train.curves import FOLDER, curves
+from nextscale.jobs.common.training.reporting import trackers as module
+from nextscale.jobs.common.training.reporting.trackers import FOLDER, curves
 from nextscale.jobs.train.settings import Lora
 
 LOGGED: list[str] = []

@@ -13,8 +13,8 @@ from documents import TEXTS, image, make_model, text
 from tests.jobs.train.conftest import run_two
 from torch import Tensor
 
-from nextscale.jobs.train.engine import Engine, original_linear, start_engine
-from nextscale.jobs.train.world import World, alone
+from nextscale.jobs.common.training.optimizers.engine import Engine, original_linear, start_engine
+from nextscale.jobs.common.training.process_group import World, alone
 from nextscale.model.transformer.layout import PackedBatch, pack
 from nextscale.model.transformer.model import NextScaleTransformer
 
@@ -277,8 +277,8 @@ import itertools, json, sys
 import torch
 import torch.distributed as dist
 from documents import image, make_model, text
-from nextscale.jobs.train.engine import start_engine
-from nextscale.jobs.train.world import World
+from nextscale.jobs.common.training.optimizers.engine import start_engine
+from nextscale.jobs.common.training.process_group import World
 from nextscale.model.transformer.layout import pack
 
 rank, folder = int(sys.argv[1]), sys.argv[2]
@@ -323,8 +323,8 @@ import torch
 import torch.distributed as dist
 from documents import CONFIG, image, text
 from torch._dynamo.utils import counters
-from nextscale.jobs.train import engine as engines
-from nextscale.jobs.train.world import World
+from nextscale.jobs.common.training.optimizers import engine as engines
+from nextscale.jobs.common.training.process_group import World
 from nextscale.model.transformer.layout import pack
 from nextscale.model.transformer.model import NextScaleTransformer
 

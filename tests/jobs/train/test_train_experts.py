@@ -20,12 +20,12 @@ from nextscale.jobs.common.fingerprints.places import as_compared, find_weights
 from nextscale.jobs.common.models.configuration import with_experts_of
 from nextscale.jobs.common.models.load import load_text, load_transformer, transformer_config
 from nextscale.jobs.common.models.settings import Model
-from nextscale.jobs.train.loop import task_of
-from nextscale.jobs.train.publish import METRICS, publish_folder
+from nextscale.jobs.common.training.loop import task_of
+from nextscale.jobs.common.training.process_group import alone
+from nextscale.jobs.common.training.reporting.publish import METRICS, publish_folder
 from nextscale.jobs.train.run import train
 from nextscale.jobs.train.settings import TrainSettings
 from nextscale.jobs.train.start import export, start_stage
-from nextscale.jobs.train.world import alone
 from nextscale.model.tokenizer import TokenizerConfig
 from nextscale.model.transformer.layout import ImagePart, TextPart, pack
 
@@ -122,8 +122,8 @@ import json, sys
 import torch
 import torch.distributed as dist
 from documents import CONFIG, make_model
-from nextscale.jobs.train import engine as engines
-from nextscale.jobs.train.world import World
+from nextscale.jobs.common.training.optimizers import engine as engines
+from nextscale.jobs.common.training.process_group import World
 from nextscale.model.transformer.layout import TextPart, pack
 
 

@@ -15,15 +15,16 @@ from tests.jobs.train.test_train_precision import DOCUMENTS, PHOTOS, attended, h
 from tests.model.pretend_gpu import CUDA, pretend_gpu
 
 from nextscale.infra.outputs.manifest import read_table
-from nextscale.jobs.train import loss_scale, run
-from nextscale.jobs.train.checkpoints import best_step, read_checkpoint
-from nextscale.jobs.train.deepspeed_setup import import_deepspeed
-from nextscale.jobs.train.engine import start_engine
-from nextscale.jobs.train.loop import task_of
-from nextscale.jobs.train.loss_scale import INITIAL_SCALE, LossScale, read_loss_scale
-from nextscale.jobs.train.publish import METRICS, to_rows
+from nextscale.jobs.common.training import loss_scale
+from nextscale.jobs.common.training.checkpoints.manager import best_step, read_checkpoint
+from nextscale.jobs.common.training.loop import task_of
+from nextscale.jobs.common.training.loss_scale import INITIAL_SCALE, LossScale, read_loss_scale
+from nextscale.jobs.common.training.optimizers.deepspeed_setup import import_deepspeed
+from nextscale.jobs.common.training.optimizers.engine import start_engine
+from nextscale.jobs.common.training.process_group import ALONE, World
+from nextscale.jobs.common.training.reporting.publish import METRICS, to_rows
+from nextscale.jobs.train import run
 from nextscale.jobs.train.start import export
-from nextscale.jobs.train.world import ALONE, World
 from nextscale.model.transformer.layout import pack
 from nextscale.model.transformer.loss import OutputHead, weighted_loss
 from nextscale.model.transformer.model import NextScaleTransformer
@@ -172,7 +173,7 @@ def test_a_held_out_loss_that_overflows_is_left_out_and_cannot_be_the_best(stage
 
 
 def test_a_killed_training_keeps_its_scale_and_ends_with_the_same_weights(stage, monkeypatch):
-    monkeypatch.setattr("nextscale.jobs.train.engine.GROWTH_INTERVAL", 3)
+    monkeypatch.setattr("nextscale.jobs.common.training.optimizers.engine.GROWTH_INTERVAL", 3)
     whole, killed = (Training(stage(name, steps=5), overflows=(1,)) for name in ("whole", "killed"))
     whole.run()
     with pytest.raises(KilledError):
@@ -228,7 +229,7 @@ def test_a_single_process_of_deepspeed_updates_alike_with_a_bucket_smaller_than_
     )
     found = []
     for bucket in (2**24, 100):
-        monkeypatch.setattr("nextscale.jobs.train.engine.MOST_IN_LONE_BUCKET", bucket)
+        monkeypatch.setattr("nextscale.jobs.common.training.optimizers.engine.MOST_IN_LONE_BUCKET", bucket)
         engine = start_engine(make_model().train(), ALONE, 1, 0.1, 2, FP16)
         assert 0 < engine.update([pack(DOCUMENTS, CONFIG)] * 2, 100, 1e-2)[1] < math.inf
         found.append(dict(engine.tensors()))
@@ -240,9 +241,9 @@ import copy, json, os, sys
 import torch
 import torch.distributed as dist
 from documents import SMALL, image, make_model, text
-from nextscale.jobs.train import engine as engines
-from nextscale.jobs.train.deepspeed_setup import import_deepspeed
-from nextscale.jobs.train.world import World
+from nextscale.jobs.common.training.optimizers import engine as engines
+from nextscale.jobs.common.training.optimizers.deepspeed_setup import import_deepspeed
+from nextscale.jobs.common.training.process_group import World
 from nextscale.model.transformer.layout import pack
 
 rank, folder = int(sys.argv[1]), sys.argv[2]

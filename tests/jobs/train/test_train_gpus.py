@@ -14,15 +14,16 @@ from nextscale.assets.train.training import assets
 from nextscale.jobs.common.formats.token_readers import PackReader
 from nextscale.jobs.common.recipe import read_recipe
 from nextscale.jobs.common.runtime.prefetch import load_ahead
-from nextscale.jobs.train import precision, run
-from nextscale.jobs.train.engine import zero_config
-from nextscale.jobs.train.harness import place_workers
+from nextscale.jobs.common.training import precision
+from nextscale.jobs.common.training.launching.workers import place_workers
+from nextscale.jobs.common.training.loop import task_of
+from nextscale.jobs.common.training.optimizers.engine import zero_config
+from nextscale.jobs.common.training.process_group import ALONE, World
+from nextscale.jobs.common.training.reporting.publish import METRICS
+from nextscale.jobs.train import run
 from nextscale.jobs.train.loader import PackLoader, PackOrder, Slot
-from nextscale.jobs.train.loop import task_of
-from nextscale.jobs.train.publish import METRICS
 from nextscale.jobs.train.run import how_to_compute
 from nextscale.jobs.train.settings import HOW_IT_RUNS, Stage
-from nextscale.jobs.train.world import ALONE, World
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.pipelines.project import load_recipe

@@ -25,10 +25,16 @@ from tests.waiting import DEADLINE_SECONDS, wait_until
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import Resources
 from nextscale.infra.reporter import SilentReporter
+from nextscale.jobs.common.training.launching import workers as harness
+from nextscale.jobs.common.training.launching.workers import (
+    RESTARTS,
+    Team,
+    find_room,
+    place_workers,
+    run_loop,
+)
+from nextscale.jobs.common.training.process_group import World
 from nextscale.jobs.curate.t2i.tar_offsets import PictureRef
-from nextscale.jobs.train import harness
-from nextscale.jobs.train.harness import RESTARTS, Team, find_room, place_workers, run_loop
-from nextscale.jobs.train.world import World
 from nextscale.pipelines.project import load_recipe
 
 STEPS = RESTARTS + 3

@@ -17,7 +17,7 @@ from tests.waiting import JOB_DEADLINE_SECONDS, child_process, wait_for_exit, wa
 from nextscale.infra.job import JobSpec
 from nextscale.infra.launching.launch import RayJobsLauncher
 from nextscale.infra.outputs.manifest import Manifest, read_manifest, read_table
-from nextscale.jobs.train.publish import METRICS
+from nextscale.jobs.common.training.reporting.publish import METRICS
 from nextscale.jobs.train.settings import TrainSettings
 
 Spec = JobSpec[TrainSettings]

@@ -17,12 +17,12 @@ from nextscale.jobs.common.formats.sequences import to_parts
 from nextscale.jobs.common.formats.token_readers import PackReader
 from nextscale.jobs.common.models.load import load_transformer
 from nextscale.jobs.common.models.settings import Model
-from nextscale.jobs.train.checkpoints import read_checkpoint
-from nextscale.jobs.train.loop import task_of
-from nextscale.jobs.train.publish import METRICS, UNIT
+from nextscale.jobs.common.training.checkpoints.manager import read_checkpoint
+from nextscale.jobs.common.training.loop import task_of
+from nextscale.jobs.common.training.process_group import alone
+from nextscale.jobs.common.training.reporting.publish import METRICS, UNIT
 from nextscale.jobs.train.run import train
 from nextscale.jobs.train.start import export, overwrite, start_stage
-from nextscale.jobs.train.world import alone
 from nextscale.model.transformer.layout import pack
 
 LORA = {"lora": {"rank": 2, "alpha": 6}, "steps": 4, "learning_rate": 1e-2, "decay": 0}

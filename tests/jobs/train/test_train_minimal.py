@@ -20,11 +20,11 @@ import nextscale
 from nextscale.jobs.common.formats.token_readers import PackReader
 from nextscale.jobs.common.models.load import load_tokenizer
 from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.common.training.loop import task_of
+from nextscale.jobs.common.training.process_group import ALONE
+from nextscale.jobs.common.training.reporting.publish import METRICS
 from nextscale.jobs.train.loader import PackLoader, PackOrder
-from nextscale.jobs.train.loop import task_of
-from nextscale.jobs.train.publish import METRICS
 from nextscale.jobs.train.run import train
-from nextscale.jobs.train.world import ALONE
 from nextscale.model.transformer.layout import pack
 
 PAGE = (

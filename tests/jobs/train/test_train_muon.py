@@ -11,9 +11,9 @@ import torch
 from tests.model.pretend_gpu import pretend_gpu
 from torch import nn
 
-from nextscale.jobs.train.muon import Muon, orthogonal
-from nextscale.jobs.train.sharded_muon import update_shard
-from nextscale.jobs.train.world import ALONE
+from nextscale.jobs.common.training.optimizers.muon import Muon, orthogonal
+from nextscale.jobs.common.training.optimizers.sharded_muon import update_shard
+from nextscale.jobs.common.training.process_group import ALONE
 
 
 @pytest.mark.parametrize("shape", [(6, 6), (12, 5), (5, 12)])
@@ -110,7 +110,7 @@ def test_a_gpu_stacks_equal_shapes_within_a_limit_and_gets_the_cpus_update(
     found, operators = step_on("cuda", sharded, layers=4)
     torch.testing.assert_close(found, expected)
     assert operators == step_on("cuda", sharded, layers=8)[1] <= 250
-    monkeypatch.setattr("nextscale.jobs.train.muon.MAX_STACKED", 160)
+    monkeypatch.setattr("nextscale.jobs.common.training.optimizers.muon.MAX_STACKED", 160)
     found, more = step_on("cuda", sharded, layers=4)
     torch.testing.assert_close(found, expected)
     assert more > 2 * operators

@@ -14,10 +14,10 @@ from tests.model.pretend_gpu import pretend_gpu
 from torch.utils._python_dispatch import TorchDispatchMode
 
 from nextscale.jobs.common.media.tensors import mixed_precision
-from nextscale.jobs.train.engine import start_engine
-from nextscale.jobs.train.loop import learning_rate
+from nextscale.jobs.common.training.loop import learning_rate
+from nextscale.jobs.common.training.optimizers.engine import start_engine
+from nextscale.jobs.common.training.process_group import ALONE
 from nextscale.jobs.train.run import how_to_compute
-from nextscale.jobs.train.world import ALONE
 from nextscale.model.transformer import model as transformer
 from nextscale.model.transformer.layout import ImagePart, TextPart, pack
 from nextscale.model.transformer.model import NextScaleTransformer
@@ -205,8 +205,8 @@ import torch
 import torch.distributed as dist
 from documents import SMALL, image, make_model, text
 from nextscale.jobs.train import muon
-from nextscale.jobs.train.engine import start_engine
-from nextscale.jobs.train.world import World
+from nextscale.jobs.common.training.optimizers.engine import start_engine
+from nextscale.jobs.common.training.process_group import World
 from nextscale.model.transformer.layout import pack
 
 rank, folder = int(sys.argv[1]), sys.argv[2]

@@ -16,11 +16,11 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
 from nextscale.jobs.common.models.load import load_text, transformer_config
 from nextscale.jobs.common.models.settings import Model
-from nextscale.jobs.train.loop import task_of
+from nextscale.jobs.common.training.loop import task_of
+from nextscale.jobs.common.training.process_group import alone
 from nextscale.jobs.train.run import train
 from nextscale.jobs.train.settings import TrainSettings
 from nextscale.jobs.train.start import start_model
-from nextscale.jobs.train.world import alone
 from nextscale.model.text import BUILTIN_FILE, END_TOKEN, load_text_tokenizer
 from nextscale.model.tokenizer import TokenizerConfig
 from nextscale.model.transformer.layout import TextPart, pack

@@ -17,8 +17,8 @@ from tests.waiting import child_process, wait_until
 
 from nextscale.infra.files import storage
 from nextscale.infra.system.alive import SILENCE_SECONDS
-from nextscale.jobs.train import progress
-from nextscale.jobs.train.progress import (
+from nextscale.jobs.common.training.reporting import progress
+from nextscale.jobs.common.training.reporting.progress import (
     FILE,
     Progress,
     Standing,

@@ -8,9 +8,9 @@ from transformers import AutoModelForCausalLM, AutoModelForImageTextToText
 from bench.training import float16
 from nextscale.jobs.common.models.load import load_text, load_tokenizer, new_transformer
 from nextscale.jobs.common.models.settings import Model
-from nextscale.jobs.train.loop import task_of
+from nextscale.jobs.common.training.loop import task_of
+from nextscale.jobs.common.training.process_group import alone
 from nextscale.jobs.train.run import train
-from nextscale.jobs.train.world import alone
 from nextscale.model.pretrained import load_published
 from nextscale.model.transformer.layout import TextPart, pack
 from nextscale.model.transformer.model import NextScaleTransformer

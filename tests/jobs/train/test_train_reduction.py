@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 from tests.jobs.train.conftest import run_two
 
-from nextscale.jobs.train.deepspeed_setup import overlapped_bucket
+from nextscale.jobs.common.training.optimizers.deepspeed_setup import overlapped_bucket
 from nextscale.model.meta_init import init_on_meta
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.model import NextScaleTransformer

@@ -29,15 +29,15 @@ from nextscale.jobs.common.formats.schemas import (
     with_metadata,
 )
 from nextscale.jobs.common.models.load import load_transformer, require_match
-from nextscale.jobs.train.checkpoints import Checkpoints, finished_steps, read_checkpoint
-from nextscale.jobs.train.loop import shared_checkpoints, sharing_task, task_of
-from nextscale.jobs.train.moments import moments
-from nextscale.jobs.train.progress import read_standing, shown_progress
-from nextscale.jobs.train.publish import publish_folder
+from nextscale.jobs.common.training.checkpoints.manager import Checkpoints, finished_steps, read_checkpoint
+from nextscale.jobs.common.training.loop import shared_checkpoints, sharing_task, task_of
+from nextscale.jobs.common.training.optimizers.state import moments
+from nextscale.jobs.common.training.process_group import ALONE
+from nextscale.jobs.common.training.reporting.progress import read_standing, shown_progress
+from nextscale.jobs.common.training.reporting.publish import publish_folder
 from nextscale.jobs.train.run import train
 from nextscale.jobs.train.settings import Stage
 from nextscale.jobs.train.start import export, start_model
-from nextscale.jobs.train.world import ALONE
 from nextscale.model.scales import square
 from nextscale.model.text import load_text_tokenizer
 from nextscale.model.transformer.config import TransformerConfig

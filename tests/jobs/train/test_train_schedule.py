@@ -6,7 +6,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nextscale.jobs.train.loop import learning_rate
+from nextscale.jobs.common.training.loop import learning_rate
 
 
 @given(st.integers(1, 500), st.integers(0, 600), st.floats(0, 1))

@@ -17,12 +17,12 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec
 from nextscale.jobs.common.models.load import load_transformer
-from nextscale.jobs.train.checkpoints import read_checkpoint, read_checkpoints
-from nextscale.jobs.train.loop import task_of
+from nextscale.jobs.common.training.checkpoints.manager import read_checkpoint, read_checkpoints
+from nextscale.jobs.common.training.loop import task_of
+from nextscale.jobs.common.training.process_group import ALONE, alone
 from nextscale.jobs.train.run import train
 from nextscale.jobs.train.settings import Stage, TrainSettings
 from nextscale.jobs.train.start import export, first_checkpoint, start_model
-from nextscale.jobs.train.world import ALONE, alone
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.model import NextScaleTransformer
 

@@ -9,8 +9,8 @@ from tests.jobs.support import KillAt, KilledError
 from nextscale.infra.config.inference import Inference
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.models.load import load_transformer
+from nextscale.jobs.common.training.optimizers.muon import orthogonal
 from nextscale.jobs.train import loader
-from nextscale.jobs.train.muon import orthogonal
 from nextscale.jobs.train.run import run
 
 FAST = {"inference": Inference(fast_kernels=True)}

@@ -13,14 +13,14 @@ from tests.waiting import wait_until
 
 from nextscale.infra.errors import StoppedError
 from nextscale.infra.reporter import SilentReporter
+from nextscale.jobs.common.training.checkpoints.manager import finished_steps
+from nextscale.jobs.common.training.divergence import LossCeiling
+from nextscale.jobs.common.training.launching.stopping import ask_to_stop
+from nextscale.jobs.common.training.reporting.progress import read_progress
+from nextscale.jobs.common.training.reporting.run_files import sampled_steps
 from nextscale.jobs.pack.settings import Packing
-from nextscale.jobs.train.ceiling import LossCeiling
-from nextscale.jobs.train.checkpoints import finished_steps
-from nextscale.jobs.train.progress import read_progress
 from nextscale.jobs.train.run import learning_rate_of, run
 from nextscale.jobs.train.settings import Stage
-from nextscale.jobs.train.so_far import sampled_steps
-from nextscale.jobs.train.stopping import ask_to_stop
 
 
 class At(SilentReporter):
@@ -110,7 +110,7 @@ def test_a_stop_request_that_fails_after_the_second_interrupt_sends_no_third(mak
         wait_until(ended.is_set, "the training to end")
         raise OSError("the folder is gone")
 
-    monkeypatch.setattr("nextscale.jobs.train.stopping.ask_to_stop", fail_late)
+    monkeypatch.setattr("nextscale.jobs.common.training.launching.stopping.ask_to_stop", fail_late)
     monkeypatch.setattr(signal, "raise_signal", sent.append)
     with pytest.raises(KeyboardInterrupt):
         run(make_spec("run"), At(2, lambda: [send(signal.SIGINT) for _ in range(2)]))

@@ -17,14 +17,14 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.manifest import Output, read_table
 from nextscale.jobs.common.formats.sequences import to_parts
 from nextscale.jobs.common.formats.token_readers import PackReader
-from nextscale.jobs.train import loop
-from nextscale.jobs.train.checkpoints import read_checkpoint
-from nextscale.jobs.train.loop import task_of
-from nextscale.jobs.train.publish import UNIT
+from nextscale.jobs.common.training import loop
+from nextscale.jobs.common.training.checkpoints.manager import read_checkpoint
+from nextscale.jobs.common.training.loop import task_of
+from nextscale.jobs.common.training.process_group import alone
+from nextscale.jobs.common.training.reporting.publish import UNIT
 from nextscale.jobs.train.run import train
 from nextscale.jobs.train.settings import Change, TrainSettings
 from nextscale.jobs.train.start import start_model
-from nextscale.jobs.train.world import alone
 from nextscale.model.transformer.layout import pack
 from nextscale.model.transformer.model import NextScaleTransformer
 

@@ -11,7 +11,7 @@ PROCESS = """
 import json, sys
 import torch
 import torch.distributed as dist
-from nextscale.jobs.train.world import World
+from nextscale.jobs.common.training.process_group import World
 
 rank, folder = int(sys.argv[1]), sys.argv[2]
 dist.init_process_group("gloo", init_method=f"file://{folder}/store", rank=rank, world_size=2)
@@ -39,8 +39,8 @@ import pyarrow as pa
 import torch
 import torch.distributed as dist
 from nextscale.infra.files import storage
-from nextscale.jobs.train.checkpoints import Checkpoints, read_checkpoint
-from nextscale.jobs.train.world import World
+from nextscale.jobs.common.training.checkpoints.manager import Checkpoints, read_checkpoint
+from nextscale.jobs.common.training.process_group import World
 
 rank, folder = int(sys.argv[1]), sys.argv[2]
 dist.init_process_group("gloo", init_method=f"file://{folder}/store", rank=rank, world_size=2)
@@ -71,9 +71,9 @@ import json, sys
 import pyarrow as pa
 import torch
 import torch.distributed as dist
-from nextscale.jobs.train.checkpoints import Saved
+from nextscale.jobs.common.training.checkpoints.manager import Saved
 from nextscale.jobs.train.start import overwrite
-from nextscale.jobs.train.world import World
+from nextscale.jobs.common.training.process_group import World
 
 rank, folder = int(sys.argv[1]), sys.argv[2]
 dist.init_process_group("gloo", init_method=f"file://{folder}/store", rank=rank, world_size=2)
@@ -109,7 +109,7 @@ DTYPES = """
 import json, sys
 import torch
 import torch.distributed as dist
-from nextscale.jobs.train.world import World
+from nextscale.jobs.common.training.process_group import World
 
 rank, folder = int(sys.argv[1]), sys.argv[2]
 dist.init_process_group("gloo", init_method=f"file://{folder}/store", rank=rank, world_size=2)

@@ -25,13 +25,13 @@ from torch import Tensor
 from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.manifest import Output, read_table
 from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.common.training.loop import task_of
+from nextscale.jobs.common.training.process_group import alone
+from nextscale.jobs.common.training.reporting.publish import METRICS, UNIT, publish_folder
 from nextscale.jobs.pack.settings import Packing
-from nextscale.jobs.train.loop import task_of
-from nextscale.jobs.train.publish import METRICS, UNIT, publish_folder
 from nextscale.jobs.train.run import train
 from nextscale.jobs.train.settings import Stage, TrainSettings
 from nextscale.jobs.train.start import start_model
-from nextscale.jobs.train.world import alone
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.model import NextScaleTransformer
 

@@ -8,9 +8,9 @@ from tests.jobs.support import commit
 
 from nextscale.assets.stage_result import StageResult
 from nextscale.infra.outputs.catalogue import Counts
-from nextscale.jobs.train.document_losses import DocumentLoss
-from nextscale.jobs.train.family_losses import Source
-from nextscale.jobs.train.held_out_watch import HeldOutWatch
+from nextscale.jobs.train.held_out.by_document import DocumentLoss
+from nextscale.jobs.train.held_out.by_family import Source
+from nextscale.jobs.train.held_out.watch import HeldOutWatch
 from nextscale.pipelines.api.build import RunResult
 from nextscale.pipelines.cli.formatting.summary_held_out import (
     describe_learning,

@@ -15,9 +15,14 @@ from tests.pipelines.pages.test_pages import addresses, visit
 
 import nextscale
 from nextscale.infra.files import storage
+from nextscale.jobs.common.training.reporting.progress import shown_progress
+from nextscale.jobs.common.training.reporting.run_files import (
+    measurements,
+    name_of,
+    sampled_steps,
+    samples_at,
+)
 from nextscale.jobs.train import sample_schedule
-from nextscale.jobs.train.progress import shown_progress
-from nextscale.jobs.train.so_far import measurements, name_of, sampled_steps, samples_at
 from nextscale.pipelines.build_definitions import build_definitions
 from nextscale.pipelines.project import project_from_environment
 from nextscale.pipelines.workspace.cleanup import removal

@@ -27,8 +27,8 @@ from tests.jobs.common.vlm.server import VlmServer
 from tests.waiting import DEADLINE_SECONDS, child_process, wait_for_line
 
 from nextscale.infra.outputs.manifest import read_manifest
+from nextscale.jobs.common.training.reporting.progress import shown_progress
 from nextscale.jobs.sample_data.scenes.sample import make_sample
-from nextscale.jobs.train.progress import shown_progress
 from nextscale.pipelines.cli.main import main
 from nextscale.pipelines.pages.app import create_app, open_site
 from nextscale.pipelines.workspace.recipes.drafting import begin

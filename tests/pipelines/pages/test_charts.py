@@ -6,7 +6,7 @@ import pyarrow.parquet as pq
 import pytest
 from tests.pipelines.pages.test_pages import visit
 
-from nextscale.jobs.train.so_far import METRICS
+from nextscale.jobs.common.training.reporting.run_files import METRICS
 from nextscale.pipelines.pages.training.charts import MAX_POINTS
 from nextscale.pipelines.workspace.recipes.drafting import begin
 

@@ -19,7 +19,7 @@ from tests.pipelines.test_unified import ONE_WORKER, call
 from tests.unified_inputs import as_options, name_sources, shrink_captioned_steps, write_unified_inputs
 from tests.waiting import JOB_DEADLINE_SECONDS
 
-from nextscale.jobs.train.family_losses import read_family_curves
+from nextscale.jobs.train.held_out.by_family import read_family_curves
 from nextscale.pipelines.pages.training import compare_page
 from nextscale.pipelines.workspace.models.resolve import find_stored
 

@@ -11,8 +11,8 @@ from tests.pipelines.pages.test_pages import addresses, visit
 
 import nextscale
 from nextscale.infra.errors import UserError
-from nextscale.jobs.train.progress import shown_progress
-from nextscale.jobs.train.so_far import measurements
+from nextscale.jobs.common.training.reporting.progress import shown_progress
+from nextscale.jobs.common.training.reporting.run_files import measurements
 from nextscale.pipelines.cli.clean import clean
 from nextscale.pipelines.cli.models import models
 from nextscale.pipelines.workspace.home import resume

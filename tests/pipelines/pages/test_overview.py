@@ -13,7 +13,7 @@ from tests.releases.old_homes import RELEASES, OldProject
 
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.manifest import read_table, table_bytes
-from nextscale.jobs.train.so_far import METRICS
+from nextscale.jobs.common.training.reporting.run_files import METRICS
 from nextscale.pipelines.api.result_lines import describe_training
 from nextscale.pipelines.workspace.models.current import make_current
 from nextscale.pipelines.workspace.models.ranking import read_losses

@@ -21,7 +21,7 @@ from tests.pipelines.pages.test_sweeps import trained as trained
 import nextscale
 from nextscale.assets.planner.staleness_check import UP_TO_DATE, update_staleness_checks
 from nextscale.infra.errors import UserError
-from nextscale.jobs.train.progress import shown_progress
+from nextscale.jobs.common.training.reporting.progress import shown_progress
 from nextscale.pipelines.staleness_sensor import name_current_model
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.models.resolve import find_stored

@@ -13,8 +13,8 @@ from tests.waiting import JOB_DEADLINE_SECONDS, wait_until
 
 import nextscale
 from nextscale.infra.errors import StoppedError, UserError
-from nextscale.jobs.train.progress import read_standing, running_trainings
-from nextscale.jobs.train.stopping import ask_to_stop
+from nextscale.jobs.common.training.launching.stopping import ask_to_stop
+from nextscale.jobs.common.training.reporting.progress import read_standing, running_trainings
 from nextscale.pipelines.pages.training.launch_queue import LaunchQueue
 from nextscale.pipelines.pages.training.launch_request import prepare_command
 from nextscale.pipelines.workspace.home import resume

@@ -8,10 +8,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from nextscale.jobs.common.training.reporting.progress import read_progress, shown_progress
+from nextscale.jobs.common.training.reporting.publish import to_table
+from nextscale.jobs.common.training.reporting.run_files import METRICS
 from nextscale.jobs.train.modality_losses import by_modality
-from nextscale.jobs.train.progress import read_progress, shown_progress
-from nextscale.jobs.train.publish import to_table
-from nextscale.jobs.train.so_far import METRICS
 from nextscale.pipelines.workspace.models.series import Series, count_seconds, count_tokens, read_series
 
 

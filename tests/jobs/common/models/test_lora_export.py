@@ -22,10 +22,10 @@ from nextscale.jobs.common.models.load import load_text, load_transformer, new_t
 from nextscale.jobs.common.models.lora_export import reduce_to_lora
 from nextscale.jobs.common.models.resolve import exported_with, find_exported
 from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.common.training.reporting.publish import publish_folder
 from nextscale.jobs.tokenize.tokenizer import pretrained
 from nextscale.jobs.tokenize.tokenizer.pretrained_names import ImportSettings
 from nextscale.jobs.train.base_model import find_base
-from nextscale.jobs.train.publish import publish_folder
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.transformer.backbone import backbone_config, load_backbone
 from nextscale.model.transformer.config import TransformerConfig

@@ -72,10 +72,10 @@ def require_gpu(unit):
 
 def count_gpus_of_actors(folder, vlm):
     """Return the GPUs that a rollout actor and the actor of a VLM reward have reserved together."""
+    from nextscale.jobs.common.training.loop import Task
     from nextscale.jobs.reinforce.actors import Actors
     from nextscale.jobs.reinforce.prompts import Prompt
     from nextscale.jobs.reinforce.settings import ReinforceSettings
-    from nextscale.jobs.train.loop import Task
 
     section = {"level": "a", "steps": 100, "learning_rate": 1, "workers": 1, "rollout_actors": 1}
     settings = ReinforceSettings.model_validate(

@@ -18,6 +18,9 @@ from tests.model.tokenizer import var_reference
 from tests.platforms import require_cuda_build
 
 from nextscale.jobs.common.recipe import read_recipe
+from nextscale.jobs.common.training.optimizers.deepspeed_setup import import_deepspeed
+from nextscale.jobs.common.training.optimizers.engine import start_engine
+from nextscale.jobs.common.training.process_group import ALONE
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.plan.estimate import activations
 from nextscale.jobs.plan.estimate.activations import Learner, tokenizer_inference_bytes, transformer_step
@@ -32,9 +35,6 @@ from nextscale.jobs.plan.estimate.training_memory import (
 )
 from nextscale.jobs.tokenize.tokenizer.gradient import GradientAccumulator
 from nextscale.jobs.tokenize.tokenizer.settings import Level
-from nextscale.jobs.train.deepspeed_setup import import_deepspeed
-from nextscale.jobs.train.engine import start_engine
-from nextscale.jobs.train.world import ALONE
 from nextscale.model.memory import GIB
 from nextscale.model.scales import nearest, table14
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig

@@ -24,13 +24,13 @@ from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.fingerprints.places import as_compared
+from nextscale.jobs.common.training.checkpoints.manager import Checkpoints
+from nextscale.jobs.common.training.process_group import ALONE
+from nextscale.jobs.common.training.reporting.publish import to_table
 from nextscale.jobs.generate.device import job_device
 from nextscale.jobs.plan.estimate.gpu_cards import Card, Hardware, parse_card
 from nextscale.jobs.plan.estimate.memory_fit import Fitter
 from nextscale.jobs.plan.preflight.memory import hardware_of
-from nextscale.jobs.train.checkpoints import Checkpoints
-from nextscale.jobs.train.publish import to_table
-from nextscale.jobs.train.world import ALONE
 from nextscale.pipelines.api.announcements import describe_training_caveats
 from nextscale.pipelines.api.build import build
 from nextscale.pipelines.cli.plan import plan

@@ -20,11 +20,11 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.manifest import Manifest, Output, read_table
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.models.load import load_tokenizer
+from nextscale.jobs.common.training.reporting.publish import UNIT
 from nextscale.jobs.tokenize.tokenizer import dataset, faces
 from nextscale.jobs.tokenize.tokenizer.evaluate import code_uses
 from nextscale.jobs.tokenize.tokenizer.settings import FaceSettings, Level, TokenizerSettings
 from nextscale.jobs.tokenize.tokenizer.train import run
-from nextscale.jobs.train.publish import UNIT
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 
 Spec = JobSpec[TokenizerSettings]

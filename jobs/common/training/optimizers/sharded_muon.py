@@ -15,9 +15,9 @@ from typing import Any
 import torch
 from torch import Tensor
 
-from nextscale.jobs.train.muon import group_by_shape, orthogonalise_all, update_scale
-from nextscale.jobs.train.optimizer import BETAS, MOMENTS
-from nextscale.jobs.train.world import World
+from nextscale.jobs.common.training.optimizers.groups import BETAS, MOMENTS
+from nextscale.jobs.common.training.optimizers.muon import group_by_shape, orthogonalise_all, update_scale
+from nextscale.jobs.common.training.process_group import World
 
 MATRICES = "matrices"
 """The key in a parameter group for the model's matrices, because DeepSpeed replaces `params` by a shard."""

@@ -21,16 +21,9 @@ from torch import Tensor, nn
 from torch.nn import functional
 
 from nextscale.jobs.common.media.tensors import mixed_precision
-from nextscale.jobs.train.batch_threads import BatchThreads
-from nextscale.jobs.train.deepspeed_setup import (
-    MOST_IN_BUCKET,
-    MOST_IN_LONE_BUCKET,
-    import_deepspeed,
-    initialize,
-    overlapped_bucket,
-)
-from nextscale.jobs.train.loop import is_sound
-from nextscale.jobs.train.loss_scale import (
+from nextscale.jobs.common.training.checkpoints.tensor_shards import NamedTensor, TensorShard
+from nextscale.jobs.common.training.loop import is_sound
+from nextscale.jobs.common.training.loss_scale import (
     GROWTH_INTERVAL,
     INITIAL_SCALE,
     MIN_SCALE,
@@ -38,7 +31,15 @@ from nextscale.jobs.train.loss_scale import (
     LossScale,
     read_loss_scale,
 )
-from nextscale.jobs.train.optimizer import (
+from nextscale.jobs.common.training.optimizers.batch_threads import BatchThreads
+from nextscale.jobs.common.training.optimizers.deepspeed_setup import (
+    MOST_IN_BUCKET,
+    MOST_IN_LONE_BUCKET,
+    import_deepspeed,
+    initialize,
+    overlapped_bucket,
+)
+from nextscale.jobs.common.training.optimizers.groups import (
     BETAS,
     MOMENTS,
     OPTIMIZER,
@@ -46,10 +47,9 @@ from nextscale.jobs.train.optimizer import (
     parameter_groups,
     set_rates,
 )
-from nextscale.jobs.train.optimizer_settings import ADAMW, OPTIMIZERS
-from nextscale.jobs.train.sharded_muon import MATRICES
-from nextscale.jobs.train.tensor_shards import NamedTensor, TensorShard
-from nextscale.jobs.train.world import World
+from nextscale.jobs.common.training.optimizers.settings import ADAMW, OPTIMIZERS
+from nextscale.jobs.common.training.optimizers.sharded_muon import MATRICES
+from nextscale.jobs.common.training.process_group import World
 from nextscale.model.meta_init import allocate
 from nextscale.model.transformer.checkpoint import save_model
 from nextscale.model.transformer.decoder import DecoderLayer

@@ -44,14 +44,14 @@ class OptimizerSpec:
 ADAMW = "adamw"
 
 _MUON = OptimizerSpec(
-    build="nextscale.jobs.train.optimizer:build_muon",
+    build="nextscale.jobs.common.training.optimizers.groups:build_muon",
     matrices_only=True,
     state={"exp_avg": "momentum_buffer"},
 )
 
 OPTIMIZERS = {
     ADAMW: OptimizerSpec(
-        build="nextscale.jobs.train.optimizer:build_adamw",
+        build="nextscale.jobs.common.training.optimizers.groups:build_adamw",
         matrices_only=False,
         state={"exp_avg": "exp_avg", "exp_avg_sq": "exp_avg_sq"},
         max_zero_stage=3,
@@ -59,7 +59,9 @@ OPTIMIZERS = {
     ),
     "muon": _MUON,
     "sharded_muon": replace(
-        _MUON, max_zero_stage=2, update_shard="nextscale.jobs.train.sharded_muon:update_shard"
+        _MUON,
+        max_zero_stage=2,
+        update_shard="nextscale.jobs.common.training.optimizers.sharded_muon:update_shard",
     ),
 }
 

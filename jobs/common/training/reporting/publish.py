@@ -18,7 +18,7 @@ from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, Receipt, read_table
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.charts.bars import loss_curves
-from nextscale.jobs.train.so_far import METRICS as METRICS
+from nextscale.jobs.common.training.reporting.run_files import METRICS as METRICS
 
 Row = dict[str, float]
 """The metrics of one training step, keyed by name."""

@@ -12,7 +12,7 @@ from nextscale.infra.files import storage
 from nextscale.infra.lazy import LazyMapping
 from nextscale.infra.outputs.manifest import Output
 from nextscale.jobs.common.models.stored import StoredTensors
-from nextscale.jobs.train.publish import UNIT
+from nextscale.jobs.common.training.reporting.publish import UNIT
 from nextscale.model.transformer.lora import SCALE, adapted_weights, add_to_weight, is_lora, read_lora_update
 
 FACTORS = "data/lora.safetensors"

@@ -17,8 +17,8 @@ from typing import Literal
 from pydantic import BaseModel, ValidationError
 
 from nextscale.infra.files import storage
-from nextscale.jobs.train.checkpoint_files import files_by_step, is_finished
-from nextscale.jobs.train.so_far import name_of
+from nextscale.jobs.common.training.checkpoints.files import files_by_step, is_finished
+from nextscale.jobs.common.training.reporting.run_files import name_of
 
 MIN_RISE, MIN_RISE_NATS = 0.03, 0.05
 """The smallest rise of a family's loss that counts, as a fraction of the best loss and in nats."""

@@ -13,8 +13,8 @@ from typing import NamedTuple
 import torch
 from torch import Tensor
 
-from nextscale.jobs.train.publish import Row
-from nextscale.jobs.train.so_far import OVERFLOW_METRIC, SCALE_METRIC
+from nextscale.jobs.common.training.reporting.publish import Row
+from nextscale.jobs.common.training.reporting.run_files import OVERFLOW_METRIC, SCALE_METRIC
 
 INITIAL_SCALE = 2.0**12
 """The first loss scale. With the usual 2 ** 16, a short training would lose its first steps to overflows."""

@@ -9,10 +9,10 @@ from dataclasses import dataclass
 from pydantic import BaseModel
 
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.train.checkpoint_files import files_by_step
-from nextscale.jobs.train.curves import curves
-from nextscale.jobs.train.progress import shown_progress
-from nextscale.jobs.train.world import PastMetrics, Samples
+from nextscale.jobs.common.training.checkpoints.files import files_by_step
+from nextscale.jobs.common.training.process_group import PastMetrics, Samples
+from nextscale.jobs.common.training.reporting.progress import shown_progress
+from nextscale.jobs.common.training.reporting.trackers import curves
 
 
 @dataclass

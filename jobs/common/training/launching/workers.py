@@ -32,10 +32,10 @@ from nextscale.infra.launching.local_ray import ensure_ray, has_lost_own_ray
 from nextscale.infra.preflight import require_version
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.formats.tar_index import DamagedTarError
-from nextscale.jobs.train.display import open_display
-from nextscale.jobs.train.out_of_memory import Advice, explain_out_of_memory, more_memory
-from nextscale.jobs.train.stopping import StopRequest, stop_on_signals
-from nextscale.jobs.train.world import Ending, Log, PastMetrics, Pause, Samples, World
+from nextscale.jobs.common.training.launching.out_of_memory import Advice, explain_out_of_memory, more_memory
+from nextscale.jobs.common.training.launching.stopping import StopRequest, stop_on_signals
+from nextscale.jobs.common.training.process_group import Ending, Log, PastMetrics, Pause, Samples, World
+from nextscale.jobs.common.training.reporting.display import open_display
 
 if TYPE_CHECKING:
     from ray.actor import ActorHandle
@@ -211,7 +211,7 @@ def _run_on_ray(loop: Loop[T], task: T, team: Team, output: str, here: World) ->
     from ray.util.queue import Queue
     from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-    from nextscale.jobs.train.loopback import LoopbackConfig
+    from nextscale.jobs.common.training.launching.loopback import LoopbackConfig
 
     # Pin the queue to this node, because any other node may be lost.
     this_node = NodeAffinitySchedulingStrategy(ray.get_runtime_context().get_node_id(), soft=False)

@@ -17,7 +17,7 @@ import pyarrow.parquet as pq
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.manifest import read_table
-from nextscale.jobs.train.checkpoint_files import files_by_step, find_files, folder_of, is_finished
+from nextscale.jobs.common.training.checkpoints.files import files_by_step, find_files, folder_of, is_finished
 
 METRICS = "data/metrics.parquet"
 """The path, within a finished training's output, of the table with the metrics of each step."""

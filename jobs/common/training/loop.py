@@ -21,16 +21,16 @@ from pydantic import BaseModel
 
 from nextscale.infra.config.inference import Inference
 from nextscale.infra.errors import StoppedError, UserError
+from nextscale.infra.hardware.allocator import keep_freed_memory
 from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.manifest import digest, input_hashes
-from nextscale.jobs.train.allocator import keep_freed_memory
-from nextscale.jobs.train.ceiling import LossCeiling
-from nextscale.jobs.train.checkpoints import Checkpoints
-from nextscale.jobs.train.loss_scale import describe_overflows
-from nextscale.jobs.train.publish import Row, loss_names, to_table
-from nextscale.jobs.train.so_far import OVERFLOW_METRIC, SCALE_METRIC, name_of
-from nextscale.jobs.train.tensor_shards import NamedTensor
-from nextscale.jobs.train.world import Ending, PastMetrics, Pause, SharedError, World
+from nextscale.jobs.common.training.checkpoints.manager import Checkpoints
+from nextscale.jobs.common.training.checkpoints.tensor_shards import NamedTensor
+from nextscale.jobs.common.training.divergence import LossCeiling
+from nextscale.jobs.common.training.loss_scale import describe_overflows
+from nextscale.jobs.common.training.process_group import Ending, PastMetrics, Pause, SharedError, World
+from nextscale.jobs.common.training.reporting.publish import Row, loss_names, to_table
+from nextscale.jobs.common.training.reporting.run_files import OVERFLOW_METRIC, SCALE_METRIC, name_of
 
 S = TypeVar("S", bound=BaseModel)
 D = TypeVar("D")

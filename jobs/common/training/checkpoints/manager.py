@@ -36,7 +36,7 @@ from nextscale.infra.lazy import LazyMapping
 from nextscale.infra.outputs.formats import NewerFormatError
 from nextscale.infra.outputs.manifest import read_table, table_bytes
 from nextscale.jobs.common.models.stored import read_many
-from nextscale.jobs.train.checkpoint_files import (
+from nextscale.jobs.common.training.checkpoints.files import (
     FORMAT,
     PT_MARKER,
     SHARDED_FORMAT,
@@ -48,18 +48,18 @@ from nextscale.jobs.train.checkpoint_files import (
     read_receipt,
     receipt_name,
 )
-from nextscale.jobs.train.merged_lora import as_merged
-from nextscale.jobs.train.publish import METRICS, to_rows
-from nextscale.jobs.train.settings import BEST
-from nextscale.jobs.train.so_far import measurements
-from nextscale.jobs.train.tensor_shards import (
+from nextscale.jobs.common.training.checkpoints.merged_lora import as_merged
+from nextscale.jobs.common.training.checkpoints.tensor_shards import (
     NamedTensor,
     TensorShard,
     copy_to_cpu,
     open_tensors,
     serialize_tensors,
 )
-from nextscale.jobs.train.world import ALONE, SharedError, World
+from nextscale.jobs.common.training.process_group import ALONE, SharedError, World
+from nextscale.jobs.common.training.reporting.publish import METRICS, to_rows
+from nextscale.jobs.common.training.reporting.run_files import measurements
+from nextscale.jobs.train.settings import BEST
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.lora import is_lora
 

@@ -5,9 +5,9 @@ from __future__ import annotations
 import torch
 
 from nextscale.jobs.common.media.tensors import compute_dtype
-from nextscale.jobs.train.checkpoints import Saved
-from nextscale.jobs.train.loss_scale import SCALE_STATE
-from nextscale.jobs.train.world import World
+from nextscale.jobs.common.training.checkpoints.manager import Saved
+from nextscale.jobs.common.training.loss_scale import SCALE_STATE
+from nextscale.jobs.common.training.process_group import World
 
 PADDED_TO = 1024
 """The multiple that sequence lengths are padded to on GPUs.

@@ -6,7 +6,7 @@ import math
 from collections.abc import Sequence
 from statistics import fmean
 
-from nextscale.jobs.train.publish import Row
+from nextscale.jobs.common.training.reporting.publish import Row
 
 PATIENCE, PATIENCE_AT_END = 10, 3
 """The number of consecutive steps above the loss ceiling that count as divergence rather than as a spike.

@@ -25,7 +25,7 @@ from pydantic import BaseModel, ValidationError
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.formats import require_json_format
 from nextscale.infra.system.alive import SILENCE_SECONDS, machine_id
-from nextscale.jobs.train.checkpoint_files import files_by_step, is_finished
+from nextscale.jobs.common.training.checkpoints.files import files_by_step, is_finished
 
 FILE = "progress.json"
 """The name of the progress file in a training's output folder."""

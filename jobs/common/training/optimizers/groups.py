@@ -9,8 +9,8 @@ from typing import Any
 import torch
 from torch import Tensor, nn
 
-from nextscale.jobs.train.muon import Muon
-from nextscale.jobs.train.optimizer_settings import ADAMW, OPTIMIZERS
+from nextscale.jobs.common.training.optimizers.muon import Muon
+from nextscale.jobs.common.training.optimizers.settings import ADAMW, OPTIMIZERS
 from nextscale.model.transformer.model import NextScaleTransformer
 
 BETAS = (0.9, 0.95)

@@ -11,8 +11,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 
 from nextscale.infra.outputs.manifest import digest
-from nextscale.jobs.train.document_losses import DocumentLoss
-from nextscale.jobs.train.family_losses import (
+from nextscale.jobs.train.held_out.by_document import DocumentLoss
+from nextscale.jobs.train.held_out.by_family import (
     FamilyLoss,
     Measurement,
     Source,

@@ -10,11 +10,11 @@ from collections.abc import Sequence
 import torch
 from torch import Tensor
 
+from nextscale.jobs.common.training.process_group import World
+from nextscale.jobs.common.training.reporting.publish import OF_FAMILY, Row
 from nextscale.jobs.pack.records import FAMILIES
-from nextscale.jobs.train.document_losses import DocumentLoss, hash_document
+from nextscale.jobs.train.held_out.by_document import DocumentLoss, hash_document
 from nextscale.jobs.train.loader import Batch
-from nextscale.jobs.train.publish import OF_FAMILY, Row
-from nextscale.jobs.train.world import World
 from nextscale.model.transformer.loss import LossReport
 
 

@@ -17,7 +17,7 @@ from nextscale.jobs.common.models.errors import blame_setting
 from nextscale.jobs.common.models.load import NAME_A_BACKBONE, load_text
 from nextscale.jobs.common.models.resolve import find_export
 from nextscale.jobs.common.models.settings import LANGUAGE_MODELS, Model
-from nextscale.jobs.train.prose_record import PROSE, ProseLoss
+from nextscale.jobs.train.held_out.prose_record import PROSE, ProseLoss
 from nextscale.model.hub import PIN
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.layout import PackedBatch, TextPart, pack

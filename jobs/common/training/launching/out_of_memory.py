@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Literal
 
 from nextscale.infra.hardware.out_of_memory import OutOfMemoryError
-from nextscale.jobs.train.optimizer_settings import OPTIMIZERS
+from nextscale.jobs.common.training.optimizers.settings import OPTIMIZERS
 from nextscale.jobs.train.settings import Stage
 
 _GPU_ERROR = re.compile(r"CUDA|HIP|CUBLAS|CUDNN|NCCL")

@@ -1,0 +1,1 @@
+"""Start, restart and stop the workers of a training. Read `workers.py` first."""
