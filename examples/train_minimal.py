@@ -33,8 +33,8 @@ from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.tokenizer.codebook import initialize_codebook, revive_dead_codes
 from nextscale.model.tokenizer.losses import LossWeights, TokenizerLoss
 from nextscale.model.transformer.config import Passes, TransformerConfig
-from nextscale.model.transformer.layout import ImagePart, PackedBatch, Part, TextPart, pack
 from nextscale.model.transformer.model import NextScaleTransformer
+from nextscale.model.transformer.sequence.layout import ImagePart, PackedBatch, Part, TextPart, pack
 
 DEVICE = "cuda" if torch.cuda.is_available() else "cpu"
 TEXT = load_text_tokenizer()

@@ -17,8 +17,8 @@ import numpy as np
 
 from nextscale.model.scales import TABLE_14_STEPS, ScaleSchedule, square
 from nextscale.model.transformer.config import TransformerConfig
-from nextscale.model.transformer.cost import document_flops, feed_forward_weights, flops_per_pair
-from nextscale.model.transformer.layout import ImagePart, Part, TextPart
+from nextscale.model.transformer.sequence.cost import document_flops, feed_forward_weights, flops_per_pair
+from nextscale.model.transformer.sequence.layout import ImagePart, Part, TextPart
 
 Pass = tuple[int, int]
 

@@ -100,7 +100,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "jobs.train.held_out.by_family",
         "jobs.common.training.reporting.progress",
         "jobs.common.training.reporting.run_files",
-        "model.transformer.sampling_options",
+        "model.transformer.generation.sampling_options",
     },
     "bench": {"model", "infra", "jobs", "assets", "pipelines"},
 }

@@ -117,8 +117,10 @@ GUARDS = {
         ),
         "_grouped_mm _scaled_dot_product_flash_attention _unsafe_view": "test_muon_lora_and_experts_count",
     },
-    "model/transformer/kernels.py": {"_dynamo": "test_other_prompts_scales_and_layers_compile_nothing"},
-    "model/transformer/tiled_attention.py": {
+    "model/transformer/network/kernels.py": {
+        "_dynamo": "test_other_prompts_scales_and_layers_compile_nothing"
+    },
+    "model/transformer/network/tiled_attention.py": {
         "_softmax_backward_data": "test_gradients_are_those_of_the_plain_functions"
     },
     "pipelines/api/host_process.py": {
@@ -291,7 +293,7 @@ def test_pillow_takes_its_avif_threads_from_a_global(monkeypatch):
 START_DEEPSPEED = """
 import sys, torch
 from torch.nn import functional
-from nextscale.jobs.train import deepspeed_setup
+from nextscale.jobs.common.training.optimizers import deepspeed_setup
 from nextscale.jobs.common.training.optimizers.engine import original_linear
 
 torch.distributed.init_process_group("gloo", store=torch.distributed.HashStore(), rank=0, world_size=1)

@@ -39,11 +39,11 @@ from nextscale.jobs.sample_data.scenes.verify import verify
 from nextscale.model.scales import square
 from nextscale.model.tokenizer import ImageTokenizer
 from nextscale.model.transformer.config import ContextMode, ExtraInput, TransformerConfig
-from nextscale.model.transformer.generate import generate
-from nextscale.model.transformer.layout import ImagePart, Part, TextPart, pack
+from nextscale.model.transformer.generation.generate import generate
+from nextscale.model.transformer.generation.sampling import SamplingOptions
+from nextscale.model.transformer.generation.writer import Request
 from nextscale.model.transformer.model import NextScaleTransformer
-from nextscale.model.transformer.sampling import SamplingOptions
-from nextscale.model.transformer.writer import Request
+from nextscale.model.transformer.sequence.layout import ImagePart, Part, TextPart, pack
 
 SCHEDULE = square((1, 2, 3, 4, 6, 8), 8)
 SIZE = 64

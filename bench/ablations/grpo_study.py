@@ -45,8 +45,8 @@ from nextscale.jobs.reinforce.run import reinforce
 from nextscale.jobs.reinforce.settings import HOW_IT_RUNS, Reinforcement, ReinforceSettings
 from nextscale.jobs.sample_data.scenes.prompts import random_prompts
 from nextscale.jobs.sample_data.scenes.verify import verify
-from nextscale.model.transformer.generate import generate
-from nextscale.model.transformer.writer import Request
+from nextscale.model.transformer.generation.generate import generate
+from nextscale.model.transformer.generation.writer import Request
 
 PICTURE = Path(__file__).parents[2] / "docs/pictures/grpo.png"
 

@@ -31,8 +31,8 @@ from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.generate.generator import Ask, Generator, of_images, sample_seeds
 from nextscale.jobs.train.start import overwrite
 from nextscale.model.tokenizer import ImageTokenizer
-from nextscale.model.transformer.generate import generate
-from nextscale.model.transformer.layout import ImagePart
+from nextscale.model.transformer.generation.generate import generate
+from nextscale.model.transformer.sequence.layout import ImagePart
 from nextscale.pipelines.workspace.recipes.drafting import list_shipped_files
 
 TOKENIZER, TOKENS, TRANSFORMER = "tokenizer/joint", "tokens/t2i", "training/pretrain"

@@ -28,10 +28,10 @@ from nextscale.model.flops import generation_flops, level_schedule
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.transformer.config import TransformerConfig
-from nextscale.model.transformer.generate import generate_indices
-from nextscale.model.transformer.layout import ImagePart, TextPart, pack
+from nextscale.model.transformer.generation.generate import generate_indices
+from nextscale.model.transformer.generation.sampling import SamplingOptions, draw
 from nextscale.model.transformer.model import NextScaleTransformer
-from nextscale.model.transformer.sampling import SamplingOptions, draw
+from nextscale.model.transformer.sequence.layout import ImagePart, TextPart, pack
 
 PACKAGES = ["torch", "transformers"]
 SAMPLING = SamplingOptions(guidance=3.0, top_k=1)

@@ -33,9 +33,9 @@ from torch.utils._python_dispatch import TorchDispatchMode
 from bench.harness import write_result
 from nextscale.model.scales import square
 from nextscale.model.transformer.config import TransformerConfig
-from nextscale.model.transformer.generate import generate_indices
+from nextscale.model.transformer.generation.generate import generate_indices
+from nextscale.model.transformer.generation.sampling import SamplingOptions
 from nextscale.model.transformer.model import NextScaleTransformer
-from nextscale.model.transformer.sampling import SamplingOptions
 
 CODE_WIDTH, HEAD_WIDTH, GUIDANCE = 32, 64, 2.5
 SAMPLERS = {"plain": (0, 1.0), "truncated": (900, 0.95)}

@@ -32,9 +32,9 @@ from nextscale.jobs.tokenize.extract.codes import AS_IT_IS, PictureEncoder
 from nextscale.jobs.tokenize.extract.prepare import Picture
 from nextscale.model.scales import ScaleSchedule, square
 from nextscale.model.tokenizer import Correction, ImageTokenizer
-from nextscale.model.transformer.layout import ImagePart, Part, TextPart, pack
-from nextscale.model.transformer.sampling import SamplingOptions
-from nextscale.model.transformer.scoring import code_log_probabilities
+from nextscale.model.transformer.generation.sampling import SamplingOptions
+from nextscale.model.transformer.generation.scoring import code_log_probabilities
+from nextscale.model.transformer.sequence.layout import ImagePart, Part, TextPart, pack
 
 PROMPTS = ("a red circle", "two blue stars", "a green square above a yellow cross", "three purple triangles")
 

@@ -33,11 +33,11 @@ from nextscale.model.scales import square
 from nextscale.model.tokenizer import Correction, ImageTokenizer
 from nextscale.model.tokenizer.autoencoder import config_for, load_networks
 from nextscale.model.tokenizer.codebook import initialize_codebook
-from nextscale.model.transformer.generate import generate_indices
-from nextscale.model.transformer.layout import ImagePart, Part, TextPart, pack
+from nextscale.model.transformer.generation.generate import generate_indices
+from nextscale.model.transformer.generation.sampling import SamplingOptions
+from nextscale.model.transformer.generation.session import Session
 from nextscale.model.transformer.model import NextScaleTransformer
-from nextscale.model.transformer.sampling import SamplingOptions
-from nextscale.model.transformer.session import Session
+from nextscale.model.transformer.sequence.layout import ImagePart, Part, TextPart, pack
 
 PROMPTS = ("a red rose", "a yellow tulip", "a white daisy", "a sunflower against a blue sky")
 SCHEDULE = square((1, 2, 3, 4, 6, 8, 16), 8)

@@ -23,8 +23,8 @@ from nextscale.jobs.common.media.tensors import compute_dtype
 from nextscale.jobs.common.training.optimizers.engine import original_linear, start_engine
 from nextscale.jobs.common.training.process_group import World
 from nextscale.model.transformer.config import TransformerConfig
-from nextscale.model.transformer.layout import pack
 from nextscale.model.transformer.model import NextScaleTransformer
+from nextscale.model.transformer.sequence.layout import pack
 
 WORKERS, PACKS = 2, 4
 TOLERANCE = 0.01

@@ -43,11 +43,11 @@ from nextscale.model.meta_init import allocate, init_on_meta
 from nextscale.model.scales import nearest, square, table14
 from nextscale.model.text import load_text_tokenizer
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
-from nextscale.model.transformer.attention import has_flex_attention
 from nextscale.model.transformer.config import TransformerConfig
-from nextscale.model.transformer.cost import document_flops
-from nextscale.model.transformer.layout import pack
 from nextscale.model.transformer.model import NextScaleTransformer
+from nextscale.model.transformer.network.attention import has_flex_attention
+from nextscale.model.transformer.sequence.cost import document_flops
+from nextscale.model.transformer.sequence.layout import pack
 
 ROUNDS = 3
 _SMALL: dict[str, Any] = {"hidden": 896, "heads": 14, "kv_heads": 2, "intermediate": 4864}

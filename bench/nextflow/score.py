@@ -34,7 +34,7 @@ from nextscale.jobs.sample_data.scenes.checks import Parts, join_texts, list_ima
 from nextscale.jobs.sample_data.scenes.tasks import Example
 from nextscale.jobs.train.held_out.prose_record import PROSE
 from nextscale.model.text import load_text_tokenizer
-from nextscale.model.transformer.layout import TextPart, pack
+from nextscale.model.transformer.sequence.layout import TextPart, pack
 
 LANGUAGE_MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 TESTS = 200

@@ -17,9 +17,9 @@ from bench.peers.timed_training import Peer
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer import ImageTokenizer
 from nextscale.model.transformer.config import ExtraInput, Passes
-from nextscale.model.transformer.generate import generate_indices
-from nextscale.model.transformer.layout import ImagePart, Part, TextPart, pack
-from nextscale.model.transformer.sampling_options import SamplingOptions
+from nextscale.model.transformer.generation.generate import generate_indices
+from nextscale.model.transformer.generation.sampling_options import SamplingOptions
+from nextscale.model.transformer.sequence.layout import ImagePart, Part, TextPart, pack
 
 sys.path.append(str(Path(__file__).parents[2] / "examples"))
 import train_minimal

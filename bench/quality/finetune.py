@@ -34,7 +34,7 @@ from nextscale.jobs.generate.output_files import images
 from nextscale.jobs.sample_data.scenes.prompts import random_prompts
 from nextscale.jobs.sample_data.scenes.verify import verify
 from nextscale.jobs.sample_data.scenes.world import KINDS
-from nextscale.model.transformer.generate import generate
+from nextscale.model.transformer.generation.generate import generate
 
 JUDGE = "google/siglip-base-patch16-224"
 OLD_PROMPTS, BATCH, SHOWN = 480, 60, 8

@@ -1,8 +1,8 @@
 """Fit the packing cost model on a device: seconds of a training step = s * (a * T + eta * b * P) + c.
 
 A pack has T positions and P allowed (query, key) pairs. `a` and `b` are FLOP counts that follow from the
-architecture (`model/transformer/cost.py`). So only eta depends on the device: it is the cost of an attention
-FLOP relative to a FLOP in the linear layers.
+architecture (`model/transformer/sequence/cost.py`). So only eta depends on the device: it is the cost of
+an attention FLOP relative to a FLOP in the linear layers.
 
 Packs of the same length are filled with texts or images of many different lengths, so that T and P vary
 independently. The fit is least squares on relative errors, and one pack in four is held out to validate it.
@@ -26,9 +26,16 @@ import torch
 from bench.harness import seconds_in_turn, write_result
 from nextscale.model.scales import ScaleSchedule, square, table14
 from nextscale.model.transformer.config import TransformerConfig
-from nextscale.model.transformer.cost import allowed_pairs, flops_per_pair, flops_per_position
-from nextscale.model.transformer.layout import ImagePart, PackedBatch, Part, TextPart, pack, position_count
 from nextscale.model.transformer.model import NextScaleTransformer
+from nextscale.model.transformer.sequence.cost import allowed_pairs, flops_per_pair, flops_per_position
+from nextscale.model.transformer.sequence.layout import (
+    ImagePart,
+    PackedBatch,
+    Part,
+    TextPart,
+    pack,
+    position_count,
+)
 
 Floats = npt.NDArray[np.float64]
 

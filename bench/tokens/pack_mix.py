@@ -141,8 +141,8 @@ def _own_pairs(lengths: Sequence[int]) -> int:
 
     Each scale attends to itself and to all earlier scales.
     """
-    from nextscale.model.transformer.cost import allowed_pairs
-    from nextscale.model.transformer.layout import ImagePart
+    from nextscale.model.transformer.sequence.cost import allowed_pairs
+    from nextscale.model.transformer.sequence.layout import ImagePart
 
     codes = np.zeros(sum(lengths), np.uint16)
     schedule = next(s for s in table14(16) if s.lengths == tuple(lengths))
@@ -153,7 +153,7 @@ def _own_pairs(lengths: Sequence[int]) -> int:
 def cost_of(attention_cost: float) -> Cost:
     """Return the 7B transformer's cost per position and per attention pair, for the given attention cost."""
     from nextscale.model.transformer.config import TransformerConfig
-    from nextscale.model.transformer.cost import CostModel
+    from nextscale.model.transformer.sequence.cost import CostModel
 
     config = TransformerConfig.preset(
         "7b", text_vocabulary=_TEXT_VOCABULARY, codebook_size=_CODES, codebook_width=40, end_id=0

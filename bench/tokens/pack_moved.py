@@ -36,8 +36,8 @@ from nextscale.jobs.pack.settings import Packing, PackSettings
 from nextscale.jobs.tokenize.extract.unit import GROUP_DOCUMENTS
 from nextscale.model.scales import table14
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
-from nextscale.model.transformer.cost import allowed_pairs
-from nextscale.model.transformer.layout import ImagePart
+from nextscale.model.transformer.sequence.cost import allowed_pairs
+from nextscale.model.transformer.sequence.layout import ImagePart
 
 PACKAGES = ["numpy", "pyarrow", "ray"]
 DIFFERENT = 2048

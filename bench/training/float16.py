@@ -32,9 +32,9 @@ from nextscale.jobs.common.training.optimizers.deepspeed_setup import import_dee
 from nextscale.jobs.common.training.optimizers.engine import start_engine
 from nextscale.jobs.common.training.process_group import ALONE
 from nextscale.jobs.train.held_out.prose import read_paragraphs
-from nextscale.model.transformer.bucketed_attention import BucketedAttention
-from nextscale.model.transformer.layout import ImagePart, PackedBatch, Part, TextPart, pack
 from nextscale.model.transformer.model import NextScaleTransformer
+from nextscale.model.transformer.network.bucketed_attention import BucketedAttention
+from nextscale.model.transformer.sequence.layout import ImagePart, PackedBatch, Part, TextPart, pack
 
 NAME = "HuggingFaceTB/SmolLM2-135M-Instruct"
 STEPS, LEARNING_RATE = 8, 1e-4

@@ -29,9 +29,9 @@ from nextscale.jobs.reinforce.settings import Reinforcement, ReinforceSettings
 from nextscale.jobs.tokenize.tokenizer.settings import Level
 from nextscale.model.grpo import Objective, policy_loss
 from nextscale.model.scales import nearest
-from nextscale.model.transformer.layout import TextPart
-from nextscale.model.transformer.sampling import SamplingOptions
-from nextscale.model.transformer.scoring import code_log_probabilities
+from nextscale.model.transformer.generation.sampling import SamplingOptions
+from nextscale.model.transformer.generation.scoring import code_log_probabilities
+from nextscale.model.transformer.sequence.layout import TextPart
 
 LAYOUTS: dict[str, dict[str, int]] = {
     "colocated": {},

@@ -52,7 +52,7 @@ from nextscale.model.scales import square
 from nextscale.model.text import load_text_tokenizer
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.transformer.config import TransformerConfig
-from nextscale.model.transformer.cost import CostModel
+from nextscale.model.transformer.sequence.cost import CostModel
 
 PACKAGES = ["torch", "deepspeed", "ray", "numpy", "pyarrow"]
 WAYS = ("batch_padding", "fixed_length", "fixed_budget", "balanced")

@@ -24,13 +24,21 @@ from torch import Tensor
 
 from bench.harness import seconds_in_turn, write_result
 from nextscale.model.scales import ScaleSchedule, square, table14
-from nextscale.model.transformer.attention import dot_product_attention
 from nextscale.model.transformer.config import TransformerConfig
-from nextscale.model.transformer.cost import document_flops
-from nextscale.model.transformer.layout import IGNORED, PADDING, ImagePart, PackedBatch, Part, TextPart, pack
 from nextscale.model.transformer.loss import LossReport, weighted_loss
 from nextscale.model.transformer.model import NextScaleTransformer
-from nextscale.model.transformer.positions import rotations
+from nextscale.model.transformer.network.attention import dot_product_attention
+from nextscale.model.transformer.sequence.cost import document_flops
+from nextscale.model.transformer.sequence.layout import (
+    IGNORED,
+    PADDING,
+    ImagePart,
+    PackedBatch,
+    Part,
+    TextPart,
+    pack,
+)
+from nextscale.model.transformer.sequence.positions import rotations
 
 PACKAGES = ["torch", "numpy"]
 Document = list[Part]

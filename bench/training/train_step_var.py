@@ -38,8 +38,8 @@ from nextscale.jobs.common.training.optimizers.engine import GRADIENT_CLIP, star
 from nextscale.jobs.common.training.process_group import ALONE
 from nextscale.model.scales import square
 from nextscale.model.transformer.config import TransformerConfig
-from nextscale.model.transformer.layout import ImagePart, Part, TextPart, pack
 from nextscale.model.transformer.model import NextScaleTransformer
+from nextscale.model.transformer.sequence.layout import ImagePart, Part, TextPart, pack
 
 CLASSES, RATE, DECAY = 1000, 1e-4, 0.05
 CASES = {

@@ -46,7 +46,7 @@ from nextscale.jobs.pack.inputs import _held_out_reasons
 from nextscale.jobs.sample_data.scenes.truth import Truth
 from nextscale.jobs.sample_data.scenes.verify import verify
 from nextscale.model.scales import ScaleSchedule, nearest
-from nextscale.model.transformer.writer import Request
+from nextscale.model.transformer.generation.writer import Request
 
 OWN, OTHER, NONE, COPY = "own examples", "other examples", "no examples", "unchanged query"
 """The names of the four conditions under which an in-context edit is evaluated.

@@ -13,7 +13,7 @@ from nextscale.infra.config.section import Section, Weights, is_none
 from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.tokenize.diffusion.settings import Refinement
 from nextscale.jobs.tokenize.tokenizer.settings import Level
-from nextscale.model.transformer.sampling_options import DEFAULTS, OPTIONS, TYPES, SamplingOptions
+from nextscale.model.transformer.generation.sampling_options import DEFAULTS, OPTIONS, TYPES, SamplingOptions
 
 _ALWAYS_WRITTEN = (
     *("guidance", "final_guidance", "image_guidance", "unguided_scales"),

@@ -13,11 +13,11 @@ import torch
 
 from nextscale.jobs.common.runtime.batch_runner import USABLE_FRACTION
 from nextscale.model.scales import ScaleSchedule
-from nextscale.model.transformer.chunks import LOGITS_AT_ONCE, POSITIONS_AT_ONCE
 from nextscale.model.transformer.config import TransformerConfig
-from nextscale.model.transformer.kv_cache import count_cache_bytes
-from nextscale.model.transformer.passes import list_pass_cells
-from nextscale.model.transformer.sampling import SamplingOptions
+from nextscale.model.transformer.generation.chunks import LOGITS_AT_ONCE, POSITIONS_AT_ONCE
+from nextscale.model.transformer.generation.kv_cache import count_cache_bytes
+from nextscale.model.transformer.generation.sampling import SamplingOptions
+from nextscale.model.transformer.sequence.passes import list_pass_cells
 
 T = TypeVar("T")
 

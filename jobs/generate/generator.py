@@ -68,12 +68,12 @@ from nextscale.model.portable_ops import copy_to_device
 from nextscale.model.scales import ScaleSchedule, nearest
 from nextscale.model.text import Markers, TextTokenizer
 from nextscale.model.tokenizer import ImageTokenizer
-from nextscale.model.transformer.device_codes import ImageOnDevice
-from nextscale.model.transformer.generate import Progress
-from nextscale.model.transformer.layout import ImagePart, Part, TextPart, position_count
+from nextscale.model.transformer.generation.device_codes import ImageOnDevice
+from nextscale.model.transformer.generation.generate import Progress
+from nextscale.model.transformer.generation.sampling import SamplingOptions, TextSampling
+from nextscale.model.transformer.generation.writer import Request, has_images
 from nextscale.model.transformer.model import NextScaleTransformer
-from nextscale.model.transformer.sampling import SamplingOptions, TextSampling
-from nextscale.model.transformer.writer import Request, has_images
+from nextscale.model.transformer.sequence.layout import ImagePart, Part, TextPart, position_count
 
 if TYPE_CHECKING:
     from nextscale.jobs.tokenize.diffusion.decoder import DiffusionDecoder

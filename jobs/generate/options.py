@@ -11,7 +11,7 @@ from typing import Any, Literal, cast, get_args
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.generate.sampling_keywords import SamplingKeywords
-from nextscale.model.transformer.sampling_options import OPTIONS, TYPES
+from nextscale.model.transformer.generation.sampling_options import OPTIONS, TYPES
 
 MAX_IMAGE_BYTES = 50_000_000
 """The maximum file size of an input image or a mask, in bytes."""

@@ -13,12 +13,12 @@ import torch
 
 from nextscale.infra.hardware.out_of_memory import OutOfMemoryError, is_out_of_memory
 from nextscale.infra.notices import Notice, warn
-from nextscale.model.transformer.generate import Progress, generate
-from nextscale.model.transformer.kv_cache import WINDOW
-from nextscale.model.transformer.layout import Part
+from nextscale.model.transformer.generation.generate import Progress, generate
+from nextscale.model.transformer.generation.kv_cache import WINDOW
+from nextscale.model.transformer.generation.sampling import SamplingOptions, TextSampling
+from nextscale.model.transformer.generation.writer import Request
 from nextscale.model.transformer.model import NextScaleTransformer
-from nextscale.model.transformer.sampling import SamplingOptions, TextSampling
-from nextscale.model.transformer.writer import Request
+from nextscale.model.transformer.sequence.layout import Part
 
 T = TypeVar("T")
 R = TypeVar("R")

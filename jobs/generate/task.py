@@ -24,8 +24,8 @@ from nextscale.jobs.generate.out_of_memory import within_memory
 from nextscale.jobs.generate.output_files import Mode, Written, images, texts
 from nextscale.model.scales import nearest
 from nextscale.model.tokenizer.inpainting import Inpainting
-from nextscale.model.transformer.generate import Progress
-from nextscale.model.transformer.writer import Request
+from nextscale.model.transformer.generation.generate import Progress
+from nextscale.model.transformer.generation.writer import Request
 
 
 class Task:

@@ -41,7 +41,7 @@ from nextscale.jobs.pack.show import pack_fill, packer_bars
 from nextscale.jobs.pack.split import split
 from nextscale.jobs.pack.steps import Steps, receipt
 from nextscale.jobs.pack.write import bucket_packs, write
-from nextscale.model.transformer.cost import CostModel
+from nextscale.model.transformer.sequence.cost import CostModel
 
 TOKENIZER = "tokenizer/joint"
 

@@ -46,7 +46,7 @@ from nextscale.jobs.reinforce.prompts import Prompt, read_prompts
 from nextscale.jobs.reinforce.reward_encoders import RewardEncoders, find_semantic_encoder
 from nextscale.jobs.reinforce.rewards import Judge, missing, open_judge, score
 from nextscale.jobs.reinforce.settings import COMPARED_AT_ONCE, TRAINING, CompareSettings
-from nextscale.model.transformer.writer import Request
+from nextscale.model.transformer.generation.writer import Request
 
 SIDES = BEFORE, AFTER = "before", "after"
 

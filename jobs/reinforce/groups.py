@@ -35,8 +35,8 @@ from nextscale.jobs.reinforce.rewards import Score, list_training_rewards, missi
 from nextscale.jobs.reinforce.settings import Reinforcement
 from nextscale.model.grpo import region_mask
 from nextscale.model.scales import ScaleSchedule, nearest
-from nextscale.model.transformer.layout import ImagePart, Part
-from nextscale.model.transformer.writer import Request
+from nextscale.model.transformer.generation.writer import Request
+from nextscale.model.transformer.sequence.layout import ImagePart, Part
 
 MAX_TIMEOUTS = 2
 """The number of timeouts after which a reward model is skipped for the rest of a round.

@@ -48,8 +48,8 @@ from nextscale.jobs.reinforce.rewards import Judge, Pictures, Score, open_judge,
 from nextscale.jobs.reinforce.settings import USED_IMAGES, PluginReward, ReinforceSettings, Reward, TextReward
 from nextscale.jobs.train.loader import PackOrder
 from nextscale.model.scales import nearest
-from nextscale.model.transformer.layout import ImagePart
-from nextscale.model.transformer.writer import Request
+from nextscale.model.transformer.generation.writer import Request
+from nextscale.model.transformer.sequence.layout import ImagePart
 
 
 class Rollouts:

@@ -72,11 +72,11 @@ from nextscale.jobs.train.held_out.prose import ProseWatch, is_prose_measured
 from nextscale.model.grpo import Objective, PolicyLoss, add_losses, combined_advantages, policy_loss
 from nextscale.model.hub import PIN
 from nextscale.model.portable_ops import copy_to_device
-from nextscale.model.transformer.adapter import adapted
-from nextscale.model.transformer.layout import PackedBatch, Part, scale_weights
+from nextscale.model.transformer.generation.scoring import code_log_probabilities
 from nextscale.model.transformer.loss import LossReport
 from nextscale.model.transformer.model import NextScaleTransformer
-from nextscale.model.transformer.scoring import code_log_probabilities
+from nextscale.model.transformer.network.adapter import adapted
+from nextscale.model.transformer.sequence.layout import PackedBatch, Part, scale_weights
 
 GIVE_UP = 5
 """The number of consecutive rounds without any score from a weighted reward after which training stops.

@@ -17,7 +17,7 @@ from nextscale.jobs.curate.pictures.settings import AnyEmbedder, LaionAesthetic,
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.ingest.sources.settings import EditTask
 from nextscale.jobs.tokenize.tokenizer.settings import Level
-from nextscale.model.transformer.sampling_options import SamplingOptions
+from nextscale.model.transformer.generation.sampling_options import SamplingOptions
 
 NAME = "rl"
 """The stage name of the reinforcement learning, whose asset is `training/rl`."""

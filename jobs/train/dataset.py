@@ -15,7 +15,7 @@ from nextscale.jobs.common.formats.schemas import DocumentTokens
 from nextscale.jobs.common.formats.token_readers import PackReader
 from nextscale.jobs.train.loader import PackLoader, Slot
 from nextscale.model.transformer.config import TransformerConfig
-from nextscale.model.transformer.layout import PackedBatch
+from nextscale.model.transformer.sequence.layout import PackedBatch
 
 
 @dataclass(frozen=True)

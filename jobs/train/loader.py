@@ -21,8 +21,8 @@ from nextscale.jobs.common.formats.sequences import to_parts
 from nextscale.jobs.common.formats.token_readers import PackReader
 from nextscale.jobs.train.pack_shuffle import count_begun_epochs, shuffle_packs
 from nextscale.model.transformer.config import TransformerConfig
-from nextscale.model.transformer.cost import document_flops
-from nextscale.model.transformer.layout import PackedBatch, Part, pack, position_count, with_begin
+from nextscale.model.transformer.sequence.cost import document_flops
+from nextscale.model.transformer.sequence.layout import PackedBatch, Part, pack, position_count, with_begin
 
 MIN_PART_FLOPS = 1.5e9
 """The minimum forward FLOPs of a part of a pack. With less, the threads would wait for Python's lock."""

@@ -96,10 +96,10 @@ from nextscale.jobs.train.settings import (
 from nextscale.jobs.train.start import first_checkpoint, start_model
 from nextscale.jobs.train.step_metrics import average_losses, list_document_losses
 from nextscale.model.hub import PIN
-from nextscale.model.transformer.experts import load_figures
-from nextscale.model.transformer.lora import SCALE, is_lora
 from nextscale.model.transformer.loss import LossReport
 from nextscale.model.transformer.model import NextScaleTransformer
+from nextscale.model.transformer.network.experts import load_figures
+from nextscale.model.transformer.network.lora import SCALE, is_lora
 
 MOST_NAMED = 5
 """The maximum number of packs that a divergence error lists, since a step can have thousands."""

@@ -21,7 +21,7 @@ from torch import Tensor, nn
 from nextscale.model.hub import PIN, UnavailableError, commit_of, is_hub_name, local_file, split_name
 from nextscale.model.meta_init import allocate, init_on_meta
 from nextscale.model.tokenizer.config import CONFIG_FILE, TokenizerConfig
-from nextscale.model.transformer.checkpoint import check_tensors, copy_tensors, list_tensors
+from nextscale.model.transformer.loading.checkpoint import check_tensors, copy_tensors, list_tensors
 
 CODES = 1024
 """The default size of the codebook."""

@@ -21,7 +21,7 @@ from nextscale.model.git_lfs import explain_lfs_pointers
 from nextscale.model.meta_init import init_on_meta
 from nextscale.model.tokenizer.config import TokenizerConfig
 from nextscale.model.tokenizer.tokenizer import ImageTokenizer
-from nextscale.model.transformer.checkpoint import WEIGHTS_FILE
+from nextscale.model.transformer.loading.checkpoint import WEIGHTS_FILE
 
 Shape = tuple[int, ...]
 SourceOf = Callable[[str, TokenizerConfig], tuple[list[str], Callable[..., Tensor]]]

@@ -21,7 +21,7 @@ from nextscale.model.tokenizer.autoencoder import build_networks, config_for, fi
 from nextscale.model.tokenizer.config import CONFIG_FILE, TokenizerConfig
 from nextscale.model.tokenizer.small_decoder import SmallDecoder
 from nextscale.model.tokenizer.tokenizer import ImageTokenizer
-from nextscale.model.transformer.checkpoint import WEIGHTS_FILE, load_weights
+from nextscale.model.transformer.loading.checkpoint import WEIGHTS_FILE, load_weights
 
 FIX = "Name a SmallDecoder or an AutoencoderTiny for the tokenizer's autoencoder, or use auto"
 

@@ -25,7 +25,7 @@ from nextscale.model.tokenizer.branches import PixelDecoder, PixelEncoder, Seman
 from nextscale.model.tokenizer.config import TokenizerConfig
 from nextscale.model.tokenizer.quantizer import SharedQuantizer
 from nextscale.model.tokenizer.vision import VisionTower, build_vision_tower
-from nextscale.model.transformer.checkpoint import WEIGHTS_FILE, load_weights
+from nextscale.model.transformer.loading.checkpoint import WEIGHTS_FILE, load_weights
 
 
 @dataclass(frozen=True)

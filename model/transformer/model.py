@@ -16,20 +16,20 @@ import torch
 from torch import Tensor, nn
 
 from nextscale.model.meta_init import init_on_meta
-from nextscale.model.transformer.adapter import AdaptedLinear, adapted, adapter_parameters
-from nextscale.model.transformer.attention import pack_attention
-from nextscale.model.transformer.checkpoint import MAX_FILE_BYTES, load_weights, save_model
 from nextscale.model.transformer.config import ExtraInput, Passes, TransformerConfig
-from nextscale.model.transformer.cpu_training import in_loss
-from nextscale.model.transformer.decoder import Decoder
-from nextscale.model.transformer.experts import BALANCE_WEIGHT, balance, upcycled
-from nextscale.model.transformer.extra_inputs import WINDOW_CELLS, ExtraInputs
-from nextscale.model.transformer.layout import PADDING, PackedBatch
-from nextscale.model.transformer.lora import add_factors, merge_lora
+from nextscale.model.transformer.loading.checkpoint import MAX_FILE_BYTES, load_weights, save_model
 from nextscale.model.transformer.loss import LossReport, OutputHead, weighted_loss
-from nextscale.model.transformer.passes import PASS_WINDOW_CELLS, PassInputs
-from nextscale.model.transformer.positions import rotations
-from nextscale.model.transformer.visual import VisualEmbedding
+from nextscale.model.transformer.network.adapter import AdaptedLinear, adapted, adapter_parameters
+from nextscale.model.transformer.network.attention import pack_attention
+from nextscale.model.transformer.network.cpu_training import in_loss
+from nextscale.model.transformer.network.decoder import Decoder
+from nextscale.model.transformer.network.experts import BALANCE_WEIGHT, balance, upcycled
+from nextscale.model.transformer.network.extra_inputs import WINDOW_CELLS, ExtraInputs
+from nextscale.model.transformer.network.lora import add_factors, merge_lora
+from nextscale.model.transformer.network.visual import VisualEmbedding
+from nextscale.model.transformer.sequence.layout import PADDING, PackedBatch
+from nextscale.model.transformer.sequence.passes import PASS_WINDOW_CELLS, PassInputs
+from nextscale.model.transformer.sequence.positions import rotations
 
 _INITIAL_STD = 0.02
 _EMBEDDING_STD = 0.5  # Smaller initial embeddings would be negligible next to unit-size image features.

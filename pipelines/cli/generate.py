@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from PIL import Image
 
     from nextscale.jobs.generate.output_files import Generation
-    from nextscale.model.transformer.generate import Progress
+    from nextscale.model.transformer.generation.generate import Progress
     from nextscale.pipelines.api.views import View
 
 

@@ -114,7 +114,7 @@ def _local(file: Path) -> Path:
     """Resolve `file` to a local weights file: download a Hub file, or look inside a folder."""
     from nextscale.jobs.common.models.errors import blame_setting
     from nextscale.model.hub import is_hub_name, local_file, split_name
-    from nextscale.model.transformer.checkpoint import WEIGHTS_FILE
+    from nextscale.model.transformer.loading.checkpoint import WEIGHTS_FILE
 
     if is_hub_name(str(file)) and split_name(str(file))[1]:
         with blame_setting("FILE", KNOWN):

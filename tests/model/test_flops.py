@@ -16,12 +16,12 @@ from torch.utils.flop_counter import FlopCounterMode
 
 from nextscale.model import flops
 from nextscale.model.scales import table14
-from nextscale.model.transformer.attention import PackedAttention
 from nextscale.model.transformer.config import TransformerConfig
-from nextscale.model.transformer.cost import flops_per_pair, flops_per_position
-from nextscale.model.transformer.generate import SamplingOptions, generate_indices
-from nextscale.model.transformer.layout import TextPart, pack
-from nextscale.model.transformer.positions import rotations, text_positions
+from nextscale.model.transformer.generation.generate import SamplingOptions, generate_indices
+from nextscale.model.transformer.network.attention import PackedAttention
+from nextscale.model.transformer.sequence.cost import flops_per_pair, flops_per_position
+from nextscale.model.transformer.sequence.layout import TextPart, pack
+from nextscale.model.transformer.sequence.positions import rotations, text_positions
 
 SIDES = (1, 2, 3, 4, 5, 6, 7, 8, 10, 12, 14, 16, 20, 24, 28, 32, 48, 64)
 SQUARE = flops.level_schedule(1024)

@@ -30,12 +30,12 @@ from nextscale.model.tokenizer.codebook import initialize_codebook, revive_dead_
 from nextscale.model.tokenizer.losses import DiscriminatorLoss, LossWeights, PatchDiscriminator, TokenizerLoss
 from nextscale.model.tokenizer.vision import frozen_teacher
 from nextscale.model.tokenizer.warm_start import start_joint
-from nextscale.model.transformer import generate as generation
-from nextscale.model.transformer.generate import generate
-from nextscale.model.transformer.layout import ImagePart, Part, pack
+from nextscale.model.transformer.generation import generate as generation
+from nextscale.model.transformer.generation.generate import generate
+from nextscale.model.transformer.generation.sampling import SamplingOptions, TextSampling
+from nextscale.model.transformer.generation.writer import Request
 from nextscale.model.transformer.model import NextScaleTransformer
-from nextscale.model.transformer.sampling import SamplingOptions, TextSampling
-from nextscale.model.transformer.writer import Request
+from nextscale.model.transformer.sequence.layout import ImagePart, Part, pack
 
 M = TypeVar("M", bound=nn.Module)
 

@@ -14,10 +14,10 @@ from nextscale.model.portable_ops import resize_by_area
 from nextscale.model.scales import square
 from nextscale.model.tokenizer import Correction, ImageTokenizer, TokenizerConfig
 from nextscale.model.tokenizer.tokenizer import draw_ranks
-from nextscale.model.transformer.generate import generate
-from nextscale.model.transformer.layout import ImagePart
-from nextscale.model.transformer.sampling import SamplingOptions
-from nextscale.model.transformer.writer import Request
+from nextscale.model.transformer.generation.generate import generate
+from nextscale.model.transformer.generation.sampling import SamplingOptions
+from nextscale.model.transformer.generation.writer import Request
+from nextscale.model.transformer.sequence.layout import ImagePart
 
 pytestmark = pytest.mark.integration
 

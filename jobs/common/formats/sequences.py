@@ -25,7 +25,7 @@ from nextscale.infra.families import TEXT_ONLY
 from nextscale.jobs.common.formats.schemas import DocumentTokens, SegmentTokens
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.text import Markers, TextTokenizer
-from nextscale.model.transformer.layout import ImagePart, Part, TextPart
+from nextscale.model.transformer.sequence.layout import ImagePart, Part, TextPart
 
 LINE_BREAK = "\n"
 

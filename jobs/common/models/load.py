@@ -30,8 +30,8 @@ from nextscale.model.hub import UnavailableError, local_folder
 from nextscale.model.text import TextTokenizer, begin_id_of, load_text_tokenizer, without_added_markers
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.tokenizer.autoencoder import NotFiniteError
-from nextscale.model.transformer.backbone import backbone_config, load_backbone
 from nextscale.model.transformer.config import TransformerConfig
+from nextscale.model.transformer.loading.backbone import backbone_config, load_backbone
 from nextscale.model.transformer.model import NextScaleTransformer
 
 _CONFIG = "config.json"

@@ -37,11 +37,18 @@ from nextscale.jobs.common.models.exported import LORA_CONFIG, LORA_WEIGHTS, SET
 from nextscale.jobs.common.models.stored import StoredTensors, to_fp16
 from nextscale.model.hub import UnavailableError, commit_of, is_hub_name, local_folder, split_name
 from nextscale.model.meta_init import init_on_meta
-from nextscale.model.transformer.backbone import load_backbone
-from nextscale.model.transformer.checkpoint import save_model
 from nextscale.model.transformer.config import TransformerConfig
-from nextscale.model.transformer.lora import A, B, Update, adapted_weights, add_to_weight, read_lora_update
+from nextscale.model.transformer.loading.backbone import load_backbone
+from nextscale.model.transformer.loading.checkpoint import save_model
 from nextscale.model.transformer.model import NextScaleTransformer
+from nextscale.model.transformer.network.lora import (
+    A,
+    B,
+    Update,
+    adapted_weights,
+    add_to_weight,
+    read_lora_update,
+)
 
 _FORMAT = 1
 _PREFIX = "base_model.model."

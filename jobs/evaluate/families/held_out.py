@@ -21,7 +21,7 @@ from nextscale.jobs.common.formats.schemas import SegmentTokens, from_row
 from nextscale.jobs.common.formats.sequences import to_parts
 from nextscale.jobs.common.formats.tar_reader import CuratedTar
 from nextscale.jobs.common.formats.token_readers import Reader
-from nextscale.model.transformer.layout import ImagePart, Part
+from nextscale.model.transformer.sequence.layout import ImagePart, Part
 
 _MAX_TRAINING_PACKS = 256
 """The number of training packs that are searched for an example, if no held-out document is suitable."""

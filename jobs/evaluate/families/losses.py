@@ -15,8 +15,8 @@ from nextscale.jobs.evaluate.families.held_out import Example
 from nextscale.jobs.generate.batch_size import merge_units
 from nextscale.jobs.generate.out_of_memory import in_batches
 from nextscale.jobs.generate.overflow import is_fp16
-from nextscale.model.transformer.layout import ImagePart, Part, pack, position_count, with_begin
 from nextscale.model.transformer.model import NextScaleTransformer
+from nextscale.model.transformer.sequence.layout import ImagePart, Part, pack, position_count, with_begin
 
 _POSITIONS_AT_ONCE = 4096
 """The number of positions up to which a GPU measures several documents in one pack."""

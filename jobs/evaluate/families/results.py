@@ -18,8 +18,8 @@ from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.generate.generator import Generator
 from nextscale.jobs.generate.output_files import images
 from nextscale.model.scales import nearest
-from nextscale.model.transformer.layout import ImagePart, TextPart
-from nextscale.model.transformer.writer import Request
+from nextscale.model.transformer.generation.writer import Request
+from nextscale.model.transformer.sequence.layout import ImagePart, TextPart
 
 _PROMPT_TOKENS, _ANSWER_TOKENS = 16, 64
 """The number of tokens of a plain text that serve as its prompt, and the most that are generated."""

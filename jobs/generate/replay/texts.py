@@ -37,9 +37,9 @@ from nextscale.jobs.generate.out_of_memory import generate_within_memory
 from nextscale.jobs.generate.overflow import retry_in_fp32
 from nextscale.jobs.generate.replay.settings import DIALOGUES, PROSE, TEXTS_PER_UNIT, ReplayTextSettings
 from nextscale.model.text import TextTokenizer
-from nextscale.model.transformer.layout import TextPart
-from nextscale.model.transformer.sampling import SamplingOptions, TextSampling
-from nextscale.model.transformer.writer import Request
+from nextscale.model.transformer.generation.sampling import SamplingOptions, TextSampling
+from nextscale.model.transformer.generation.writer import Request
+from nextscale.model.transformer.sequence.layout import TextPart
 
 _OPENINGS = (
     "The The The The A A In In It This There When If After Before As At By For From On One Some Many Most We "

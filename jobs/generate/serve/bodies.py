@@ -29,7 +29,7 @@ from nextscale.jobs.generate.serve.foreign_parameters import (
     mapped,
 )
 from nextscale.jobs.generate.serve.order import Order
-from nextscale.model.transformer.sampling_options import DEFAULTS, OPTIONS, TYPES
+from nextscale.model.transformer.generation.sampling_options import DEFAULTS, OPTIONS, TYPES
 
 MAX_PICTURES = 16
 MAX_PIXELS = 64_000_000

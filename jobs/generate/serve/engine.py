@@ -30,10 +30,10 @@ from nextscale.jobs.generate.serve.settings import Trained
 from nextscale.jobs.generate.task import Task
 from nextscale.model.scales import ScaleSchedule, nearest
 from nextscale.model.text import BUILTIN
-from nextscale.model.transformer.generate import generate
-from nextscale.model.transformer.layout import ImagePart, TextPart
-from nextscale.model.transformer.sampling import SamplingOptions, TextSampling
-from nextscale.model.transformer.writer import Request, Writer, has_images
+from nextscale.model.transformer.generation.generate import generate
+from nextscale.model.transformer.generation.sampling import SamplingOptions, TextSampling
+from nextscale.model.transformer.generation.writer import Request, Writer, has_images
+from nextscale.model.transformer.sequence.layout import ImagePart, TextPart
 
 USUAL_CONTEXT = 1024
 """The number of positions, in addition to one image, that is budgeted for each sample of a full batch."""

@@ -28,12 +28,12 @@ from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.tokenizer.gradient_checkpointing import checkpoint_blocks
 from nextscale.model.tokenizer.losses import DiscriminatorLoss, PatchDiscriminator, semantic_loss
 from nextscale.model.tokenizer.vision import build_vision_tower
-from nextscale.model.transformer.attention import dot_product_attention
-from nextscale.model.transformer.bucketed_attention import BucketedAttention
 from nextscale.model.transformer.config import TransformerConfig
-from nextscale.model.transformer.layout import TextPart, pack
+from nextscale.model.transformer.generation.session import Session
 from nextscale.model.transformer.model import NextScaleTransformer
-from nextscale.model.transformer.session import Session
+from nextscale.model.transformer.network.attention import dot_product_attention
+from nextscale.model.transformer.network.bucketed_attention import BucketedAttention
+from nextscale.model.transformer.sequence.layout import TextPart, pack
 
 PROMPT_TOKENS = 256
 """The assumed length of the text prompt for a generated image, in tokens."""

@@ -35,9 +35,9 @@ from nextscale.model.tokenizer.losses import PatchDiscriminator
 from nextscale.model.tokenizer.small_decoder_files import SmallDecoderFiles
 from nextscale.model.tokenizer.vision import build_vision_tower
 from nextscale.model.transformer.config import TransformerConfig
-from nextscale.model.transformer.cost import document_flops
-from nextscale.model.transformer.layout import Part, TextPart, pack
 from nextscale.model.transformer.model import NextScaleTransformer
+from nextscale.model.transformer.sequence.cost import document_flops
+from nextscale.model.transformer.sequence.layout import Part, TextPart, pack
 
 MOST_TIMED_FLOPS, MOST_TIMED_WEIGHTS = 3e11, 1e8
 """The largest FLOPs and parameter count at which a pass is timed by running it.

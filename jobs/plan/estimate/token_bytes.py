@@ -9,7 +9,7 @@ from nextscale.jobs.tokenize.extract.settings import Tokens, Views
 from nextscale.jobs.tokenize.extract.views import canvas
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer import TokenizerConfig
-from nextscale.model.transformer.layout import ImagePart, Part, TextPart
+from nextscale.model.transformer.sequence.layout import ImagePart, Part, TextPart
 
 _BYTES_PER_TEXT_TOKEN = 1.5
 """The size of a compressed text id, between one byte for a byte tokenizer and two for a language model's."""

@@ -35,7 +35,7 @@ from nextscale.jobs.tokenize.diffusion.settings import DiffusionSettings, Diffus
 from nextscale.jobs.tokenize.semantic.settings import SemanticEncoder, SemanticSettings
 from nextscale.jobs.tokenize.tokenizer.settings import TokenizerSettings, TokenizerShared
 from nextscale.jobs.train.settings import Lora, Stage, TrainSettings
-from nextscale.model.transformer.attention import has_flex_attention
+from nextscale.model.transformer.network.attention import has_flex_attention
 
 
 def training_loads(setup: Setup, settings: BaseModel) -> Iterator[Load]:

@@ -62,8 +62,8 @@ from nextscale.jobs.train.readings import report_readings, size_stage
 from nextscale.jobs.train.settings import Stage
 from nextscale.model.scales import ScaleSchedule, nearest
 from nextscale.model.transformer.config import TransformerConfig
-from nextscale.model.transformer.layout import ImagePart, Part, TextPart, position_count
-from nextscale.model.transformer.passes import list_pass_cells
+from nextscale.model.transformer.sequence.layout import ImagePart, Part, TextPart, position_count
+from nextscale.model.transformer.sequence.passes import list_pass_cells
 
 PICTURES: dict[str, int] = {
     spec.name: spec.images for spec in FAMILY_SPECS if spec.images is not None and spec.images != 1

@@ -19,9 +19,9 @@ from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.model.hub import PIN, local_folder
 from nextscale.model.text import has_vocabulary, same_ids
-from nextscale.model.transformer.architectures import decoder_fields
-from nextscale.model.transformer.backbone import check_backbone
-from nextscale.model.transformer.checkpoint import in_folder, weight_files
+from nextscale.model.transformer.loading.architectures import decoder_fields
+from nextscale.model.transformer.loading.backbone import check_backbone
+from nextscale.model.transformer.loading.checkpoint import in_folder, weight_files
 
 
 def check_transformer(recipe: Recipe, was_trained: bool = False) -> None:

@@ -29,7 +29,7 @@ from nextscale.jobs.tokenize.diffusion.published import WHERE
 from nextscale.jobs.tokenize.diffusion.settings import BackboneSettings, Denoising
 from nextscale.model.git_lfs import explain_lfs_pointers
 from nextscale.model.scales import ScaleSchedule
-from nextscale.model.transformer.checkpoint import WEIGHTS_FILE
+from nextscale.model.transformer.loading.checkpoint import WEIGHTS_FILE
 
 DROPOUT = 0.1
 """The probability of dropping a training image's codes and, independently, of dropping its caption."""

@@ -48,7 +48,7 @@ from nextscale.jobs.tokenize.tokenizer.dataset import (
     decoding_workers,
 )
 from nextscale.model.tokenizer import TokenizerConfig
-from nextscale.model.transformer.checkpoint import WEIGHTS_FILE
+from nextscale.model.transformer.loading.checkpoint import WEIGHTS_FILE
 
 GRADIENT_CLIP = 1.0
 FINAL_LEARNING_RATE = 0.02

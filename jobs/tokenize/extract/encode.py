@@ -38,8 +38,8 @@ from nextscale.jobs.tokenize.extract.views import canvas
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.text import TextTokenizer
 from nextscale.model.transformer.config import ContextMode
-from nextscale.model.transformer.cost import allowed_pairs
-from nextscale.model.transformer.layout import position_count
+from nextscale.model.transformer.sequence.cost import allowed_pairs
+from nextscale.model.transformer.sequence.layout import position_count
 
 _REFUSED = b"nextscale.refused"
 

@@ -29,7 +29,7 @@ from nextscale.jobs.tokenize.extract.settings import StageUse, UsedSettings
 from nextscale.jobs.tokenize.extract.used_documents import FILE, Share, Used, as_table, is_read, share_for
 from nextscale.model.scales import ScaleSchedule, nearest
 from nextscale.model.transformer.config import ContextMode
-from nextscale.model.transformer.layout import ImagePart, position_count
+from nextscale.model.transformer.sequence.layout import ImagePart, position_count
 
 SAMPLED_TARS = 256
 """The maximum number of tars that are sampled from each input dataset."""

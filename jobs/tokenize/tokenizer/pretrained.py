@@ -35,7 +35,7 @@ from nextscale.model.tokenizer.config import CONFIG_FILE
 from nextscale.model.tokenizer.conversion import read_checkpoint
 from nextscale.model.tokenizer.detect_format import convert
 from nextscale.model.tokenizer.teacher_size import adapt_to_encoder
-from nextscale.model.transformer.checkpoint import WEIGHTS_FILE, list_tensors
+from nextscale.model.transformer.loading.checkpoint import WEIGHTS_FILE, list_tensors
 
 _SETTING = "tokenizer.pretrained"
 _NAME_AN_ENCODER = "Set tokenizer.semantic.pretrained"

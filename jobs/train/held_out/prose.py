@@ -20,8 +20,8 @@ from nextscale.jobs.common.models.settings import LANGUAGE_MODELS, Model
 from nextscale.jobs.train.held_out.prose_record import PROSE, ProseLoss
 from nextscale.model.hub import PIN
 from nextscale.model.transformer.config import TransformerConfig
-from nextscale.model.transformer.layout import PackedBatch, TextPart, pack
 from nextscale.model.transformer.loss import LossReport
+from nextscale.model.transformer.sequence.layout import PackedBatch, TextPart, pack
 
 Measure = Callable[[Sequence[PackedBatch]], Sequence[LossReport]]
 """A function that returns the losses of batches without training. All processes must call it together."""

@@ -10,7 +10,7 @@ from typing import Annotated, Any, TypeVar
 from typer import Argument, BadParameter, Option
 
 from nextscale.jobs.generate.options import PromptKind
-from nextscale.model.transformer.sampling_options import OPTIONS, TYPES
+from nextscale.model.transformer.generation.sampling_options import OPTIONS, TYPES
 
 RECIPES = "Default: as in the recipe."
 

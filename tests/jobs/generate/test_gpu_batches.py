@@ -21,10 +21,10 @@ from nextscale.jobs.generate.output_files import images
 from nextscale.jobs.generate.overflow import convert_to_fp32
 from nextscale.model.scales import nearest, square, table14
 from nextscale.model.transformer.config import TransformerConfig
-from nextscale.model.transformer.generate import generate
-from nextscale.model.transformer.layout import TextPart
+from nextscale.model.transformer.generation.generate import generate
+from nextscale.model.transformer.generation.writer import Request
 from nextscale.model.transformer.model import NextScaleTransformer
-from nextscale.model.transformer.writer import Request
+from nextscale.model.transformer.sequence.layout import TextPart
 
 GIB = 2**30
 T4 = {"name": "Tesla T4", "capability": (7, 5)}

@@ -17,7 +17,8 @@ from tests.platforms import require_cuda_build
 import nextscale
 from nextscale import UserError
 from nextscale.infra.notices import Notice
-from nextscale.model.transformer import checkpoint, chunks
+from nextscale.model.transformer.generation import chunks
+from nextscale.model.transformer.loading import checkpoint
 from nextscale.pipelines.cli.generate import generate as command
 
 QUICK = {"level": "small", "n": 3}

@@ -41,7 +41,7 @@ from nextscale.jobs.pack.records import Columns, make_salt
 from nextscale.jobs.pack.run import run
 from nextscale.jobs.pack.settings import Packing, PackSettings, Portion, Rebalancing
 from nextscale.model.tokenizer import TokenizerConfig
-from nextscale.model.transformer.cost import flops_per_pair, flops_per_position
+from nextscale.model.transformer.sequence.cost import flops_per_pair, flops_per_position
 
 IDS = [[5, 1, 9], [2**63 + 7, 4], list(range(100, 160))]
 Pack = Callable[..., Manifest]

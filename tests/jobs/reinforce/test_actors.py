@@ -33,9 +33,9 @@ from nextscale.jobs.reinforce.rollouts import Rollouts
 from nextscale.jobs.reinforce.settings import Reinforcement, ReinforceSettings
 from nextscale.jobs.sample_data.scenes.prompts import fixed_prompts
 from nextscale.jobs.tokenize.tokenizer.settings import Level
-from nextscale.model.transformer import layout
-from nextscale.model.transformer.adapter import adapted
-from nextscale.model.transformer.scoring import code_log_probabilities
+from nextscale.model.transformer.generation.scoring import code_log_probabilities
+from nextscale.model.transformer.network.adapter import adapted
+from nextscale.model.transformer.sequence import layout
 
 pytestmark = pytest.mark.usefixtures("ray_session")
 

@@ -17,7 +17,7 @@ from torch.utils._pytree import tree_leaves
 from nextscale.jobs.common.training.checkpoints.manager import Checkpoints, read_checkpoint
 from nextscale.jobs.common.training.optimizers import engine as engines
 from nextscale.jobs.common.training.process_group import World
-from nextscale.model.transformer.layout import pack
+from nextscale.model.transformer.sequence.layout import pack
 
 LAYERS = 8
 PACKS = [

@@ -7,7 +7,7 @@ from documents import image, make_model, text
 from nextscale.jobs.common.training.optimizers.engine import start_engine
 from nextscale.jobs.common.training.optimizers.settings import OPTIMIZERS, OptimizerSpec
 from nextscale.jobs.common.training.process_group import World
-from nextscale.model.transformer.layout import pack
+from nextscale.model.transformer.sequence.layout import pack
 
 ALONE = World(0, 1, torch.device("cpu"), print)
 MATRIX = "model.layers.0.mlp.up_proj.weight"

@@ -15,8 +15,8 @@ from torch import Tensor
 
 from nextscale.jobs.common.training.optimizers.engine import Engine, original_linear, start_engine
 from nextscale.jobs.common.training.process_group import World, alone
-from nextscale.model.transformer.layout import PackedBatch, pack
 from nextscale.model.transformer.model import NextScaleTransformer
+from nextscale.model.transformer.sequence.layout import PackedBatch, pack
 
 ZERO_STAGES = (None, 1, 2, 3)
 SHARDED = (1, 2, 3)
@@ -279,7 +279,7 @@ import torch.distributed as dist
 from documents import image, make_model, text
 from nextscale.jobs.common.training.optimizers.engine import start_engine
 from nextscale.jobs.common.training.process_group import World
-from nextscale.model.transformer.layout import pack
+from nextscale.model.transformer.sequence.layout import pack
 
 rank, folder = int(sys.argv[1]), sys.argv[2]
 torch.set_num_threads(1)
@@ -325,7 +325,7 @@ from documents import CONFIG, image, text
 from torch._dynamo.utils import counters
 from nextscale.jobs.common.training.optimizers import engine as engines
 from nextscale.jobs.common.training.process_group import World
-from nextscale.model.transformer.layout import pack
+from nextscale.model.transformer.sequence.layout import pack
 from nextscale.model.transformer.model import NextScaleTransformer
 
 

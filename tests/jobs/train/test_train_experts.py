@@ -27,7 +27,7 @@ from nextscale.jobs.train.run import train
 from nextscale.jobs.train.settings import TrainSettings
 from nextscale.jobs.train.start import export, start_stage
 from nextscale.model.tokenizer import TokenizerConfig
-from nextscale.model.transformer.layout import ImagePart, TextPart, pack
+from nextscale.model.transformer.sequence.layout import ImagePart, TextPart, pack
 
 EXPERTS = Model(preset="tiny", experts=4, active_experts=2)
 
@@ -124,7 +124,7 @@ import torch.distributed as dist
 from documents import CONFIG, make_model
 from nextscale.jobs.common.training.optimizers import engine as engines
 from nextscale.jobs.common.training.process_group import World
-from nextscale.model.transformer.layout import TextPart, pack
+from nextscale.model.transformer.sequence.layout import TextPart, pack
 
 
 def large_config(*arguments):

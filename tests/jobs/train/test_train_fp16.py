@@ -25,9 +25,9 @@ from nextscale.jobs.common.training.process_group import ALONE, World
 from nextscale.jobs.common.training.reporting.publish import METRICS, to_rows
 from nextscale.jobs.train import run
 from nextscale.jobs.train.start import export
-from nextscale.model.transformer.layout import pack
 from nextscale.model.transformer.loss import OutputHead, weighted_loss
 from nextscale.model.transformer.model import NextScaleTransformer
+from nextscale.model.transformer.sequence.layout import pack
 
 FP16, FP32 = torch.float16, torch.float32
 T4, A100 = (7, 5), (8, 0)
@@ -244,7 +244,7 @@ from documents import SMALL, image, make_model, text
 from nextscale.jobs.common.training.optimizers import engine as engines
 from nextscale.jobs.common.training.optimizers.deepspeed_setup import import_deepspeed
 from nextscale.jobs.common.training.process_group import World
-from nextscale.model.transformer.layout import pack
+from nextscale.model.transformer.sequence.layout import pack
 
 rank, folder = int(sys.argv[1]), sys.argv[2]
 torch.set_num_threads(1)

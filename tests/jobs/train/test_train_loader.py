@@ -15,7 +15,7 @@ from nextscale.jobs.common.formats.sequences import to_parts
 from nextscale.jobs.common.formats.token_readers import PackReader
 from nextscale.jobs.train.loader import PackLoader, PackOrder, drop_chance
 from nextscale.model.transformer.config import TransformerConfig
-from nextscale.model.transformer.layout import ImagePart, PackedBatch, TextPart
+from nextscale.model.transformer.sequence.layout import ImagePart, PackedBatch, TextPart
 
 CONFIG = TransformerConfig.preset("tiny", text_vocabulary=8192, codebook_size=64, codebook_width=40, end_id=0)
 

@@ -23,7 +23,7 @@ from nextscale.jobs.common.training.process_group import alone
 from nextscale.jobs.common.training.reporting.publish import METRICS, UNIT
 from nextscale.jobs.train.run import train
 from nextscale.jobs.train.start import export, overwrite, start_stage
-from nextscale.model.transformer.layout import pack
+from nextscale.model.transformer.sequence.layout import pack
 
 LORA = {"lora": {"rank": 2, "alpha": 6}, "steps": 4, "learning_rate": 1e-2, "decay": 0}
 

@@ -25,7 +25,7 @@ from nextscale.jobs.common.training.process_group import ALONE
 from nextscale.jobs.common.training.reporting.publish import METRICS
 from nextscale.jobs.train.loader import PackLoader, PackOrder
 from nextscale.jobs.train.run import train
-from nextscale.model.transformer.layout import pack
+from nextscale.model.transformer.sequence.layout import pack
 
 PAGE = (
     (Path(__file__).parents[3] / "docs/guide/change-model.md").read_text().split("# Move it to a recipe")[1]

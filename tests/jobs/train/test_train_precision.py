@@ -19,8 +19,8 @@ from nextscale.jobs.common.training.optimizers.engine import start_engine
 from nextscale.jobs.common.training.process_group import ALONE
 from nextscale.jobs.train.run import how_to_compute
 from nextscale.model.transformer import model as transformer
-from nextscale.model.transformer.layout import ImagePart, TextPart, pack
 from nextscale.model.transformer.model import NextScaleTransformer
+from nextscale.model.transformer.sequence.layout import ImagePart, TextPart, pack
 
 BF16, FP16, FP32 = torch.bfloat16, torch.float16, torch.float32
 PHOTOS = {
@@ -204,10 +204,10 @@ from unittest.mock import patch
 import torch
 import torch.distributed as dist
 from documents import SMALL, image, make_model, text
-from nextscale.jobs.train import muon
+from nextscale.jobs.common.training.optimizers import muon
 from nextscale.jobs.common.training.optimizers.engine import start_engine
 from nextscale.jobs.common.training.process_group import World
-from nextscale.model.transformer.layout import pack
+from nextscale.model.transformer.sequence.layout import pack
 
 rank, folder = int(sys.argv[1]), sys.argv[2]
 dist.init_process_group("gloo", init_method=f"file://{folder}/store", rank=rank, world_size=2)

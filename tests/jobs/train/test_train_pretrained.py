@@ -23,7 +23,7 @@ from nextscale.jobs.train.settings import TrainSettings
 from nextscale.jobs.train.start import start_model
 from nextscale.model.text import BUILTIN_FILE, END_TOKEN, load_text_tokenizer
 from nextscale.model.tokenizer import TokenizerConfig
-from nextscale.model.transformer.layout import TextPart, pack
+from nextscale.model.transformer.sequence.layout import TextPart, pack
 
 TEXT = load_text_tokenizer()
 

@@ -29,7 +29,7 @@ from nextscale.jobs.common.training.reporting.progress import (
 
 TRAIN = """
 import sys, time
-from nextscale.jobs.train import progress
+from nextscale.jobs.common.training.reporting import progress
 progress.WRITE_SECONDS = 0.01
 with progress.shown_progress(sys.argv[1]) as show:
     show(6, 10)

@@ -12,8 +12,8 @@ from nextscale.jobs.common.training.loop import task_of
 from nextscale.jobs.common.training.process_group import alone
 from nextscale.jobs.train.run import train
 from nextscale.model.pretrained import load_published
-from nextscale.model.transformer.layout import TextPart, pack
 from nextscale.model.transformer.model import NextScaleTransformer
+from nextscale.model.transformer.sequence.layout import TextPart, pack
 
 
 @torch.no_grad()

@@ -25,8 +25,8 @@ from nextscale.jobs.common.training.reporting.publish import UNIT
 from nextscale.jobs.train.run import train
 from nextscale.jobs.train.settings import Change, TrainSettings
 from nextscale.jobs.train.start import start_model
-from nextscale.model.transformer.layout import pack
 from nextscale.model.transformer.model import NextScaleTransformer
+from nextscale.model.transformer.sequence.layout import pack
 
 Spec = JobSpec[TrainSettings]
 

@@ -16,8 +16,8 @@ import torch
 from documents import CONFIG, text
 from fake_gpu import CARDS, allocate_memory, fake_gpu, move_to_gpu
 
-from nextscale.model.transformer import attention
-from nextscale.model.transformer.layout import pack
+from nextscale.model.transformer.network import attention
+from nextscale.model.transformer.sequence.layout import pack
 
 
 def allocate_attention(tuner, config):

@@ -14,8 +14,8 @@ from torch._dynamo.utils import counters
 from nextscale.model.meta_init import allocate, init_on_meta
 from nextscale.model.scales import nearest, table14
 from nextscale.model.transformer.config import TransformerConfig
-from nextscale.model.transformer.layout import ImagePart, TextPart, pack
 from nextscale.model.transformer.model import NextScaleTransformer
+from nextscale.model.transformer.sequence.layout import ImagePart, TextPart, pack
 
 LENGTHS = (31_744, 32_768, 30_720)
 """Attention is compiled for the first length alone, and at the second for all."""

@@ -17,8 +17,8 @@ from documents import CONFIG, image, text
 from fake_gpu import CARDS, Values, fake_gpu, move_to_gpu
 
 from nextscale.model.scales import square
-from nextscale.model.transformer.attention import pack_attention
-from nextscale.model.transformer.layout import pack
+from nextscale.model.transformer.network.attention import pack_attention
+from nextscale.model.transformer.sequence.layout import pack
 
 LENGTH, HEADS, GROUPS = 512, 2, 1
 DOCUMENTS = [[text(40), image(square([1, 2, 4, 8, 14], cell=4))], [text(60)]]

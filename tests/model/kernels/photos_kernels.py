@@ -21,11 +21,11 @@ from fake_gpu import CARDS, fake_gpu, move_to_gpu
 from nextscale.jobs.common.recipe import read_recipe
 from nextscale.model.meta_init import allocate, init_on_meta
 from nextscale.model.scales import square
-from nextscale.model.transformer.attention import FlexPackedAttention
 from nextscale.model.transformer.config import TransformerConfig
-from nextscale.model.transformer.decoder import Decoder
-from nextscale.model.transformer.layout import ImagePart, TextPart, pack
-from nextscale.model.transformer.positions import rotations
+from nextscale.model.transformer.network.attention import FlexPackedAttention
+from nextscale.model.transformer.network.decoder import Decoder
+from nextscale.model.transformer.sequence.layout import ImagePart, TextPart, pack
+from nextscale.model.transformer.sequence.positions import rotations
 from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 
 FOR_A_GPU = read_recipe(str(SHIPPED / "photos.yaml")).fit.rules["transformer"].values

@@ -14,8 +14,8 @@ from torch.nn.functional import adaptive_avg_pool2d
 from nextscale.model.scales import ScaleSchedule, square, var
 from nextscale.model.tokenizer import Correction, ImageTokenizer, TokenizerConfig
 from nextscale.model.tokenizer.detect_format import convert
-from nextscale.model.transformer.layout import ImageGroup
-from nextscale.model.transformer.visual import VisualEmbedding
+from nextscale.model.transformer.network.visual import VisualEmbedding
+from nextscale.model.transformer.sequence.layout import ImageGroup
 
 WEIGHTS = reference.random_weights()
 TRANSFORMER = replace(CONFIG, codebook_size=64, residual_convolutions=4)

@@ -11,8 +11,8 @@ from hypothesis import strategies as st
 
 from nextscale.model.scales import ScaleSchedule, square
 from nextscale.model.transformer.config import ContextMode, TransformerConfig
-from nextscale.model.transformer.layout import ImagePart, Part, TextPart
 from nextscale.model.transformer.model import NextScaleTransformer
+from nextscale.model.transformer.sequence.layout import ImagePart, Part, TextPart
 
 SMALL = square([1, 2, 3], cell=4)
 WIDE = ScaleSchedule("wide", ((1, 1), (1, 2), (2, 3), (2, 4)), cell=4)

@@ -10,12 +10,12 @@ import pytest
 import torch
 from documents import SMALL, TEXTS, WIDE, image, make_model, text
 
-from nextscale.model.transformer.adapter import adapted, adapter_parameters
-from nextscale.model.transformer.generate import Request, generate
-from nextscale.model.transformer.layout import ImagePart, Part, pack
+from nextscale.model.transformer.generation.generate import Request, generate
+from nextscale.model.transformer.generation.sampling import SamplingOptions, TextSampling
+from nextscale.model.transformer.generation.scoring import code_log_probabilities
 from nextscale.model.transformer.model import NextScaleTransformer
-from nextscale.model.transformer.sampling import SamplingOptions, TextSampling
-from nextscale.model.transformer.scoring import code_log_probabilities
+from nextscale.model.transformer.network.adapter import adapted, adapter_parameters
+from nextscale.model.transformer.sequence.layout import ImagePart, Part, pack
 
 SAMPLING = SamplingOptions(guidance=2.0, image_guidance=1.5)
 GREEDY = replace(SAMPLING, top_k=1)

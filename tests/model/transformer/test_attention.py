@@ -9,9 +9,9 @@ from hypothesis import given, settings
 from tests.model.pretend_cuda import pretend_cuda
 from torch import Tensor
 
-from nextscale.model.transformer.attention import FlexPackedAttention, PackedAttention, block_mask
-from nextscale.model.transformer.layout import PackedBatch, Part, pack
-from nextscale.model.transformer.positions import rotations
+from nextscale.model.transformer.network.attention import FlexPackedAttention, PackedAttention, block_mask
+from nextscale.model.transformer.sequence.layout import PackedBatch, Part, pack
+from nextscale.model.transformer.sequence.positions import rotations
 
 pytestmark = pytest.mark.filterwarnings("ignore:flex_attention called without torch.compile")
 model = make_model()

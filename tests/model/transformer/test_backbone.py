@@ -27,11 +27,11 @@ from transformers import (
 
 from nextscale.jobs.common.fingerprints.places import find_weights
 from nextscale.model.flops import level_schedule
-from nextscale.model.transformer.backbone import backbone_config, check_backbone, load_backbone
 from nextscale.model.transformer.config import TransformerConfig
-from nextscale.model.transformer.layout import TextPart, pack
+from nextscale.model.transformer.generation.writer import Request
+from nextscale.model.transformer.loading.backbone import backbone_config, check_backbone, load_backbone
 from nextscale.model.transformer.model import NextScaleTransformer
-from nextscale.model.transformer.writer import Request
+from nextscale.model.transformer.sequence.layout import TextPart, pack
 
 SIZES = {
     "vocab_size": TEXTS,

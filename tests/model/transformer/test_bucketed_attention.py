@@ -10,10 +10,10 @@ import torch
 from documents import CONFIG, SMALL, WIDE, image, text
 from tests.model.pretend_gpu import pretend_gpu
 
-from nextscale.model.transformer import bucketed_attention
-from nextscale.model.transformer.attention import FlexPackedAttention, PackedAttention, pack_attention
-from nextscale.model.transformer.bucketed_attention import BucketedAttention, group_by_length
-from nextscale.model.transformer.layout import pack
+from nextscale.model.transformer.network import bucketed_attention
+from nextscale.model.transformer.network.attention import FlexPackedAttention, PackedAttention, pack_attention
+from nextscale.model.transformer.network.bucketed_attention import BucketedAttention, group_by_length
+from nextscale.model.transformer.sequence.layout import pack
 
 
 def attend_and_differentiate(attend, length, width):

@@ -8,8 +8,8 @@ import torch
 from documents import make_model
 from safetensors.torch import load_file
 
-from nextscale.model.transformer.checkpoint import INDEX_FILE
 from nextscale.model.transformer.config import TransformerConfig, write_atomically
+from nextscale.model.transformer.loading.checkpoint import INDEX_FILE
 from nextscale.model.transformer.model import NextScaleTransformer
 
 

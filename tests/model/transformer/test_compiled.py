@@ -12,14 +12,14 @@ from torch._dynamo.exc import FailOnRecompileLimitHit
 from torch._dynamo.utils import counters
 
 from nextscale.model.scales import ScaleSchedule
-from nextscale.model.transformer.decoder import DecoderLayer
-from nextscale.model.transformer.generate import generate
-from nextscale.model.transformer.kernels import compiled_for_any_length
-from nextscale.model.transformer.layout import Part, TextPart, pack
+from nextscale.model.transformer.generation.generate import generate
+from nextscale.model.transformer.generation.sampling import SamplingOptions
+from nextscale.model.transformer.generation.session import Session
+from nextscale.model.transformer.generation.writer import Request
 from nextscale.model.transformer.model import NextScaleTransformer
-from nextscale.model.transformer.sampling import SamplingOptions
-from nextscale.model.transformer.session import Session
-from nextscale.model.transformer.writer import Request
+from nextscale.model.transformer.network.decoder import DecoderLayer
+from nextscale.model.transformer.network.kernels import compiled_for_any_length
+from nextscale.model.transformer.sequence.layout import Part, TextPart, pack
 
 pytestmark = pytest.mark.chaos  # compiling takes half a minute
 

@@ -6,8 +6,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nextscale.model.transformer.config import TransformerConfig
-from nextscale.model.transformer.cost import allowed_pairs, document_flops, flops_per_pair, flops_per_position
-from nextscale.model.transformer.layout import PADDING, Part, allowed, pack, position_count
+from nextscale.model.transformer.sequence.cost import (
+    allowed_pairs,
+    document_flops,
+    flops_per_pair,
+    flops_per_position,
+)
+from nextscale.model.transformer.sequence.layout import PADDING, Part, allowed, pack, position_count
 
 
 @pytest.mark.integration

@@ -9,8 +9,8 @@ import torch
 from documents import CONFIG, SMALL, WIDE, image, make_model, text
 
 from nextscale.model.scales import square
-from nextscale.model.transformer.layout import IGNORED, allowed, pack
-from nextscale.model.transformer.tiled_attention import LONGEST_TILED, tiles
+from nextscale.model.transformer.network.tiled_attention import LONGEST_TILED, tiles
+from nextscale.model.transformer.sequence.layout import IGNORED, allowed, pack
 
 LARGE = square([1, 3, 7, 9], cell=4)
 DOCUMENTS = [

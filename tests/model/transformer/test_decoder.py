@@ -7,7 +7,7 @@ import torch
 from documents import CONFIG, SMALL, TEXTS, WIDE, image, make_model, text
 from transformers import Qwen2Config, Qwen2ForCausalLM
 
-from nextscale.model.transformer.layout import pack
+from nextscale.model.transformer.sequence.layout import pack
 
 
 def qwen(tie: bool) -> Qwen2ForCausalLM:

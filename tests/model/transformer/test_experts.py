@@ -18,12 +18,12 @@ from torch.nn.functional import silu
 from torch.utils.flop_counter import FlopCounterMode
 
 from nextscale.model.flops import position_flops
-from nextscale.model.transformer.adapter import adapted, adapter_parameters
-from nextscale.model.transformer.cost import flops_per_position
-from nextscale.model.transformer.experts import BALANCE_WEIGHT, balance, load_figures
-from nextscale.model.transformer.layout import Part, pack
+from nextscale.model.transformer.generation.session import Session
 from nextscale.model.transformer.model import NextScaleTransformer
-from nextscale.model.transformer.session import Session
+from nextscale.model.transformer.network.adapter import adapted, adapter_parameters
+from nextscale.model.transformer.network.experts import BALANCE_WEIGHT, balance, load_figures
+from nextscale.model.transformer.sequence.cost import flops_per_position
+from nextscale.model.transformer.sequence.layout import Part, pack
 
 DOCUMENTS: list[list[Part]] = [[text(6), image(WIDE)], [image(SMALL, loss=False), text(5, 1)]]
 PACK = pack(DOCUMENTS, CONFIG)

@@ -7,8 +7,8 @@ import torch
 from documents import CODES, CONFIG, SMALL, TEXTS, WIDE, image, make_model, text
 from torch.nn.functional import cross_entropy
 
-from nextscale.model.transformer.layout import IGNORED, TextPart, pack
 from nextscale.model.transformer.model import NextScaleTransformer
+from nextscale.model.transformer.sequence.layout import IGNORED, TextPart, pack
 
 ALL = ("position", "neighbours", "source", "prompt")
 EDIT = [image(WIDE, 1, loss=False), text(3, loss=False), image(SMALL, 2)]

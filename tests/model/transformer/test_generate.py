@@ -11,11 +11,16 @@ from documents import CODES, CONFIG, SINGLE, SMALL, TEXTS, WIDE, image, make_mod
 from torch import Tensor
 
 from nextscale.model.scales import ScaleSchedule
-from nextscale.model.transformer.generate import Request, generate, generate_images, generate_indices
-from nextscale.model.transformer.layout import ImagePart, Part, TextPart, pack
+from nextscale.model.transformer.generation.generate import (
+    Request,
+    generate,
+    generate_images,
+    generate_indices,
+)
+from nextscale.model.transformer.generation.sampling import SamplingOptions, TextSampling
+from nextscale.model.transformer.generation.session import Session
 from nextscale.model.transformer.model import NextScaleTransformer
-from nextscale.model.transformer.sampling import SamplingOptions, TextSampling
-from nextscale.model.transformer.session import Session
+from nextscale.model.transformer.sequence.layout import ImagePart, Part, TextPart, pack
 
 PROMPTS = [list(map(int, text(n, seed=n).ids)) for n in (7, 2, 0)]
 EDIT = (image(SMALL, 3, loss=False), text(4, 1, loss=False))

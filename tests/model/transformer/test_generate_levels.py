@@ -12,12 +12,12 @@ from documents import CODES, TEXTS, make_model, text
 from torch import Tensor
 
 from nextscale.model.scales import table14
-from nextscale.model.transformer.generate import generate
-from nextscale.model.transformer.layout import ImagePart, TextPart, pack
+from nextscale.model.transformer.generation.generate import generate
+from nextscale.model.transformer.generation.sampling import SamplingOptions
+from nextscale.model.transformer.generation.session import Session
+from nextscale.model.transformer.generation.writer import Request
 from nextscale.model.transformer.model import NextScaleTransformer
-from nextscale.model.transformer.sampling import SamplingOptions
-from nextscale.model.transformer.session import Session
-from nextscale.model.transformer.writer import Request
+from nextscale.model.transformer.sequence.layout import ImagePart, TextPart, pack
 
 LEVELS = {256: 12, 512: 16, 1024: 18}
 """Scales of each level."""

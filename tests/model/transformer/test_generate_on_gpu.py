@@ -11,11 +11,11 @@ from documents import SMALL, WIDE, image, make_model, text
 from tests.model.pretend_gpu import pretend_gpu
 
 from nextscale.model.scales import square
-from nextscale.model.transformer.adapter import adapter_parameters
-from nextscale.model.transformer.generate import generate
-from nextscale.model.transformer.layout import ImagePart
-from nextscale.model.transformer.sampling import SamplingOptions
-from nextscale.model.transformer.writer import Request
+from nextscale.model.transformer.generation.generate import generate
+from nextscale.model.transformer.generation.sampling import SamplingOptions
+from nextscale.model.transformer.generation.writer import Request
+from nextscale.model.transformer.network.adapter import adapter_parameters
+from nextscale.model.transformer.sequence.layout import ImagePart
 
 EXTRAS = {"extra_inputs": ("position", "neighbours", "source", "prompt"), "input_features": "accumulated"}
 FOUR = square([1, 2, 3, 4], cell=4)

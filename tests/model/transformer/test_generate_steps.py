@@ -15,12 +15,12 @@ from torch.utils._pytree import tree_leaves
 
 from nextscale.model.memory import MemoryCounter
 from nextscale.model.scales import square
-from nextscale.model.transformer import chunks, guided_sampling, kv_cache
-from nextscale.model.transformer.generate import generate, generate_images
+from nextscale.model.transformer.generation import chunks, guided_sampling, kv_cache
+from nextscale.model.transformer.generation.generate import generate, generate_images
+from nextscale.model.transformer.generation.sampling import SamplingOptions
+from nextscale.model.transformer.generation.scoring import code_log_probabilities
+from nextscale.model.transformer.generation.writer import Request
 from nextscale.model.transformer.model import NextScaleTransformer
-from nextscale.model.transformer.sampling import SamplingOptions
-from nextscale.model.transformer.scoring import code_log_probabilities
-from nextscale.model.transformer.writer import Request
 
 LONG = (image(SMALL, 3, loss=False), text(60, 1, loss=False))
 CONTEXTS = [LONG, (text(5, loss=False),), LONG]

@@ -11,7 +11,7 @@ from documents import CODES, SMALL, WIDE, image, make_model, text
 from tests.model.pretend_gpu import pretend_gpu
 
 from nextscale.model.scales import square
-from nextscale.model.transformer.layout import ImagePart, pack
+from nextscale.model.transformer.sequence.layout import ImagePart, pack
 
 EXTRAS = ("position", "neighbours", "source", "prompt")
 DOCUMENTS = [

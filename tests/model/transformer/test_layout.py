@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from nextscale.model.scales import ScaleSchedule, table14
 from nextscale.model.transformer.config import ContextMode, TransformerConfig
-from nextscale.model.transformer.layout import (
+from nextscale.model.transformer.sequence.layout import (
     BLOCK_INPUT,
     IGNORED,
     PADDING,

@@ -8,8 +8,8 @@ import torch
 from documents import CODES, CONFIG, SMALL, TEXTS, WIDE, documents, image, make_model, text
 from hypothesis import given, settings
 
-from nextscale.model.transformer.layout import ImagePart, Part, pack, position_count
 from nextscale.model.transformer.model import NextScaleTransformer
+from nextscale.model.transformer.sequence.layout import ImagePart, Part, pack, position_count
 
 model = make_model()
 

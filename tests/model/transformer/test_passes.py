@@ -10,17 +10,17 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nextscale.model.scales import ScaleSchedule, square, table14
-from nextscale.model.transformer import passes as passes_module
-from nextscale.model.transformer.adapter import adapted
-from nextscale.model.transformer.attention import FlexPackedAttention, PackedAttention
-from nextscale.model.transformer.generate import Request, generate
-from nextscale.model.transformer.layout import ImagePart, allowed, pack
+from nextscale.model.transformer.generation.generate import Request, generate
+from nextscale.model.transformer.generation.sampling import SamplingOptions
+from nextscale.model.transformer.generation.scoring import code_log_probabilities
+from nextscale.model.transformer.generation.session import Session
 from nextscale.model.transformer.model import NextScaleTransformer
-from nextscale.model.transformer.passes import assign_passes, list_pass_cells
-from nextscale.model.transformer.sampling import SamplingOptions
-from nextscale.model.transformer.scoring import code_log_probabilities
-from nextscale.model.transformer.session import Session
-from nextscale.model.transformer.tiled_attention import TiledAttention, tiles
+from nextscale.model.transformer.network.adapter import adapted
+from nextscale.model.transformer.network.attention import FlexPackedAttention, PackedAttention
+from nextscale.model.transformer.network.tiled_attention import TiledAttention, tiles
+from nextscale.model.transformer.sequence import passes as passes_module
+from nextscale.model.transformer.sequence.layout import ImagePart, allowed, pack
+from nextscale.model.transformer.sequence.passes import assign_passes, list_pass_cells
 
 SQUARE = square([1, 2, 4, 8], cell=4)
 TALL = ScaleSchedule("tall", ((1, 1), (2, 1), (5, 1), (7, 3)), cell=4)
@@ -99,7 +99,8 @@ def test_the_codes_of_a_pass_change_only_later_logits(schedule, options):
 def test_a_leak_through_the_mask_or_through_the_inputs_would_be_found(monkeypatch):
     with monkeypatch.context() as patch:
         patch.setattr(
-            "nextscale.model.transformer.layout.assign_passes", lambda grid, _: assign_passes(grid, 1)
+            "nextscale.model.transformer.sequence.layout.assign_passes",
+            lambda grid, _: assign_passes(grid, 1),
         )
         assert find_leaks(
             make_model(passes=8, max_positions=999), SQUARE

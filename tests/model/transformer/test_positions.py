@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from transformers import Qwen2Config
 from transformers.models.qwen2.modeling_qwen2 import Qwen2RotaryEmbedding, apply_rotary_pos_emb
 
-from nextscale.model.transformer.positions import (
+from nextscale.model.transformer.sequence.positions import (
     frequency_axes,
     grid_positions,
     rotate,

@@ -7,7 +7,12 @@ import torch
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nextscale.model.transformer.sampling import SamplingOptions, TextSampling, draw, keep_likeliest
+from nextscale.model.transformer.generation.sampling import (
+    SamplingOptions,
+    TextSampling,
+    draw,
+    keep_likeliest,
+)
 
 
 def draws(probabilities: list[float], **options: Any) -> list[float]:

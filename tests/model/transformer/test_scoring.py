@@ -12,12 +12,12 @@ from documents import CODES, SMALL, WIDE, image, make_model, text
 from torch import Tensor
 
 from nextscale.model.scales import ScaleSchedule
-from nextscale.model.transformer import guided_sampling
-from nextscale.model.transformer.generate import Request, generate
-from nextscale.model.transformer.layout import ImagePart, Part, pack
+from nextscale.model.transformer.generation import guided_sampling
+from nextscale.model.transformer.generation.generate import Request, generate
+from nextscale.model.transformer.generation.sampling import SamplingOptions
+from nextscale.model.transformer.generation.scoring import code_log_probabilities
 from nextscale.model.transformer.model import NextScaleTransformer
-from nextscale.model.transformer.sampling import SamplingOptions
-from nextscale.model.transformer.scoring import code_log_probabilities
+from nextscale.model.transformer.sequence.layout import ImagePart, Part, pack
 
 CONTEXTS: list[list[Part]] = [
     [text(5, loss=False)],

@@ -9,7 +9,7 @@ from torch.nn.functional import interpolate
 
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.transformer.config import ContextMode, TransformerConfig
-from nextscale.model.transformer.layout import ImageGroup, Part, pack
+from nextscale.model.transformer.sequence.layout import ImageGroup, Part, pack
 
 
 def codes(schedule: ScaleSchedule, seed: int = 0) -> torch.Tensor:

@@ -10,7 +10,7 @@ from transformers import AutoModelForCausalLM, AutoTokenizer
 
 from nextscale.jobs.common.models.load import load_transformer
 from nextscale.model.hub import local_folder
-from nextscale.model.transformer.layout import TextPart, pack
+from nextscale.model.transformer.sequence.layout import TextPart, pack
 
 RECIPE = """
 format: 2

@@ -15,7 +15,7 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.generate.generator import of_images
 from nextscale.jobs.generate.serve.bodies import Chat, Drawing, Editing
-from nextscale.model.transformer.sampling_options import DEFAULTS, OPTIONS, TYPES, SamplingOptions
+from nextscale.model.transformer.generation.sampling_options import DEFAULTS, OPTIONS, TYPES, SamplingOptions
 from nextscale.pipelines.cli.main import app
 from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
 

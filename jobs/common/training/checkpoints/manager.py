@@ -61,7 +61,7 @@ from nextscale.jobs.common.training.reporting.publish import METRICS, to_rows
 from nextscale.jobs.common.training.reporting.run_files import measurements
 from nextscale.jobs.train.settings import BEST
 from nextscale.model.transformer.config import TransformerConfig
-from nextscale.model.transformer.lora import is_lora
+from nextscale.model.transformer.network.lora import is_lora
 
 KEPT = 2
 """The number of most recent checkpoints to keep. The previous one is used if the newest is unreadable."""

@@ -13,7 +13,13 @@ from nextscale.infra.lazy import LazyMapping
 from nextscale.infra.outputs.manifest import Output
 from nextscale.jobs.common.models.stored import StoredTensors
 from nextscale.jobs.common.training.reporting.publish import UNIT
-from nextscale.model.transformer.lora import SCALE, adapted_weights, add_to_weight, is_lora, read_lora_update
+from nextscale.model.transformer.network.lora import (
+    SCALE,
+    adapted_weights,
+    add_to_weight,
+    is_lora,
+    read_lora_update,
+)
 
 FACTORS = "data/lora.safetensors"
 """The path of the final LoRA factors in a training's output, whose model already has them merged in."""

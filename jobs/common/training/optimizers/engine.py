@@ -51,11 +51,11 @@ from nextscale.jobs.common.training.optimizers.settings import ADAMW, OPTIMIZERS
 from nextscale.jobs.common.training.optimizers.sharded_muon import MATRICES
 from nextscale.jobs.common.training.process_group import World
 from nextscale.model.meta_init import allocate
-from nextscale.model.transformer.checkpoint import save_model
-from nextscale.model.transformer.decoder import DecoderLayer
-from nextscale.model.transformer.experts import Experts
-from nextscale.model.transformer.lora import merge_lora
+from nextscale.model.transformer.loading.checkpoint import save_model
 from nextscale.model.transformer.model import NextScaleTransformer
+from nextscale.model.transformer.network.decoder import DecoderLayer
+from nextscale.model.transformer.network.experts import Experts
+from nextscale.model.transformer.network.lora import merge_lora
 
 GRADIENT_CLIP = 1.0
 

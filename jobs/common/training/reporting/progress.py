@@ -22,6 +22,7 @@ from pathlib import Path
 
 from pydantic import BaseModel, ValidationError
 
+from nextscale import jobs
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.formats import require_json_format
 from nextscale.infra.system.alive import SILENCE_SECONDS, machine_id
@@ -201,7 +202,7 @@ def read_progress(output: str) -> Progress | None:
 
 def _commit() -> str | None:
     """Return the git commit of this code, with `-dirty` if files have changed, or None outside a clone."""
-    root = Path(__file__).resolve().parents[2]
+    root = Path(jobs.__file__).resolve().parents[1]
     command = ["git", "--git-dir=.git", "describe", "--always", "--dirty", "--abbrev=12", "--exclude=*"]
     try:
         return subprocess.run(command, cwd=root, capture_output=True, text=True, check=True).stdout.strip()

@@ -19,8 +19,8 @@ from nextscale.jobs.generate.serve.conversation import DecodedMessage, to_traini
 from nextscale.model.hub import local_folder
 from nextscale.model.text import BUILTIN_FILE, begin_id_of, save_text_tokenizer
 from nextscale.model.transformer.config import TransformerConfig
-from nextscale.model.transformer.layout import TextPart, pack
 from nextscale.model.transformer.model import NextScaleTransformer
+from nextscale.model.transformer.sequence.layout import TextPart, pack
 
 HEADERS = (
     "{{ bos_token }}{% for m in messages %}<head>{{ m.role }}</head>\n\n{{ m.content }}<eot>{% endfor %}"

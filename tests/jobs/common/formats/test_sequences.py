@@ -28,8 +28,8 @@ from nextscale.jobs.pack.settings import Packing, PackSettings
 from nextscale.jobs.tokenize.extract.run import run as extract
 from nextscale.jobs.tokenize.extract.settings import SelfCorrection, Tokens, TokensSettings
 from nextscale.model.text import Markers
-from nextscale.model.transformer.layout import IGNORED, PackedBatch, position_count
-from nextscale.model.transformer.layout import pack as lay_out
+from nextscale.model.transformer.sequence.layout import IGNORED, PackedBatch, position_count
+from nextscale.model.transformer.sequence.layout import pack as lay_out
 
 TEXT = load_text("builtin")
 TURNS = [("What is this?", "A red circle."), ("And how many?", "One."), ("Are you sure?", "Yes.")]

@@ -27,10 +27,10 @@ from nextscale.jobs.tokenize.tokenizer import pretrained
 from nextscale.jobs.tokenize.tokenizer.pretrained_names import ImportSettings
 from nextscale.jobs.train.base_model import find_base
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
-from nextscale.model.transformer.backbone import backbone_config, load_backbone
 from nextscale.model.transformer.config import TransformerConfig
-from nextscale.model.transformer.lora import SCALE, is_lora
+from nextscale.model.transformer.loading.backbone import backbone_config, load_backbone
 from nextscale.model.transformer.model import NextScaleTransformer
+from nextscale.model.transformer.network.lora import SCALE, is_lora
 
 pytestmark = pytest.mark.integration
 

@@ -41,10 +41,10 @@ from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.tokenizer.detect_format import convert
 from nextscale.model.tokenizer.gradient_checkpointing import checkpoint_blocks
 from nextscale.model.tokenizer.losses import DiscriminatorLoss, LossWeights, PatchDiscriminator, TokenizerLoss
-from nextscale.model.transformer.bucketed_attention import BucketedAttention
 from nextscale.model.transformer.config import ExtraInput, TransformerConfig
-from nextscale.model.transformer.layout import ImagePart, TextPart, pack
 from nextscale.model.transformer.model import NextScaleTransformer
+from nextscale.model.transformer.network.bucketed_attention import BucketedAttention
+from nextscale.model.transformer.sequence.layout import ImagePart, TextPart, pack
 from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 
 (SCHEDULE,) = Level(schedule=[1, 2, 4], cell=16).schedules()

@@ -36,8 +36,8 @@ from nextscale.model.scales import ScaleSchedule, nearest, table14
 from nextscale.model.text import load_text_tokenizer
 from nextscale.model.tokenizer import Correction, ImageTokenizer, TokenizerConfig
 from nextscale.model.transformer.config import ContextMode
-from nextscale.model.transformer.cost import allowed_pairs
-from nextscale.model.transformer.layout import ImagePart, Part, TextPart, position_count
+from nextscale.model.transformer.sequence.cost import allowed_pairs
+from nextscale.model.transformer.sequence.layout import ImagePart, Part, TextPart, position_count
 
 LEVELS = table14(4)
 SHAPES = ((64, 64), (120, 64), (64, 120), (64, 64), (90, 64), (64, 64))

@@ -15,8 +15,8 @@ import torch
 from torch import Tensor
 from torch.nn.functional import pad
 
-from nextscale.model.transformer.layout import ImagePart
-from nextscale.model.transformer.writer import UnfinishedImage, Writer
+from nextscale.model.transformer.generation.writer import UnfinishedImage, Writer
+from nextscale.model.transformer.sequence.layout import ImagePart
 
 
 @dataclass(frozen=True)

@@ -20,9 +20,9 @@ import torch
 from torch import Tensor
 
 from nextscale.model.portable_ops import copy_to_device
-from nextscale.model.transformer.attention import Attend, dot_product_attention
 from nextscale.model.transformer.config import TransformerConfig
-from nextscale.model.transformer.passes import Indices
+from nextscale.model.transformer.network.attention import Attend, dot_product_attention
+from nextscale.model.transformer.sequence.passes import Indices
 
 WINDOW = 256
 """The multiple to which the cached keys' length is padded on a GPU, so that sequences can share a kernel.

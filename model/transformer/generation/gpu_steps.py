@@ -15,7 +15,7 @@ from contextlib import contextmanager
 import torch
 from torch import Tensor
 
-from nextscale.model.transformer.decoder import Decoder, DecoderLayer
+from nextscale.model.transformer.network.decoder import Decoder, DecoderLayer
 
 
 @contextmanager

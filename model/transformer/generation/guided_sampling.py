@@ -15,9 +15,9 @@ from itertools import groupby
 import torch
 from torch import Tensor
 
-from nextscale.model.transformer.chunks import position_chunks
+from nextscale.model.transformer.generation.chunks import position_chunks
+from nextscale.model.transformer.generation.sampling import SamplingOptions, _pick
 from nextscale.model.transformer.model import NextScaleTransformer
-from nextscale.model.transformer.sampling import SamplingOptions, _pick
 
 _SMALL_CODEBOOK = 1024
 """The largest codebook size for which guidance is applied to the logits instead of the hidden states.

@@ -17,7 +17,7 @@ import torch
 from torch import Tensor
 
 from nextscale.model.transformer.config import TransformerConfig
-from nextscale.model.transformer.cpu_training import Rotation, trains_on_cpu
+from nextscale.model.transformer.network.cpu_training import Rotation, trains_on_cpu
 
 Positions = npt.NDArray[np.float32]
 

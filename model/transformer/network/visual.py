@@ -21,10 +21,18 @@ from nextscale.model.portable_ops import copy_to_device, resize_by_area
 from nextscale.model.residual_convolutions import convolve, filter_width
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.transformer.config import ContextMode, TransformerConfig
-from nextscale.model.transformer.extra_inputs import ExtraInputs, optional_source_features, source_features
-from nextscale.model.transformer.joined_scales import build_extra_features, build_pass_features, join_scales
-from nextscale.model.transformer.layout import ImageGroup
-from nextscale.model.transformer.passes import Indices, PassInputs
+from nextscale.model.transformer.network.extra_inputs import (
+    ExtraInputs,
+    optional_source_features,
+    source_features,
+)
+from nextscale.model.transformer.network.joined_scales import (
+    build_extra_features,
+    build_pass_features,
+    join_scales,
+)
+from nextscale.model.transformer.sequence.layout import ImageGroup
+from nextscale.model.transformer.sequence.passes import Indices, PassInputs
 
 Blocks = dict[int, Tensor]
 """A map from a scale's number to the input features [P, C or more] of its cells, image after image."""

@@ -14,7 +14,7 @@ import numpy as np
 import numpy.typing as npt
 
 from nextscale.model.transformer.config import ContextMode, TransformerConfig
-from nextscale.model.transformer.layout import Part, position_count, step_lengths, with_begin
+from nextscale.model.transformer.sequence.layout import Part, position_count, step_lengths, with_begin
 
 
 @dataclass(frozen=True)

@@ -19,7 +19,7 @@ from torch.nn.functional import embedding, pad, unfold
 
 from nextscale.model.portable_ops import copy_to_device, resize_by_area
 from nextscale.model.transformer.config import TransformerConfig
-from nextscale.model.transformer.layout import PackedBatch
+from nextscale.model.transformer.sequence.layout import PackedBatch
 
 _WAVES = 16
 """The number of sine and cosine frequencies per axis that encode an image token's position as an input.

@@ -19,12 +19,13 @@ from torch import Tensor
 
 from nextscale.model.portable_ops import copy_to_device
 from nextscale.model.scales import ScaleSchedule
-from nextscale.model.transformer.attention import Attend, PackedAttention
-from nextscale.model.transformer.bucketed_attention import BucketedAttention
-from nextscale.model.transformer.chunks import row_chunks
-from nextscale.model.transformer.gpu_steps import rotating_together
-from nextscale.model.transformer.kv_cache import KeyValueCache
-from nextscale.model.transformer.layout import (
+from nextscale.model.transformer.generation.chunks import row_chunks
+from nextscale.model.transformer.generation.gpu_steps import rotating_together
+from nextscale.model.transformer.generation.kv_cache import KeyValueCache
+from nextscale.model.transformer.model import NextScaleTransformer
+from nextscale.model.transformer.network.attention import Attend, PackedAttention
+from nextscale.model.transformer.network.bucketed_attention import BucketedAttention
+from nextscale.model.transformer.sequence.layout import (
     ImagePart,
     PackedBatch,
     Part,
@@ -33,9 +34,13 @@ from nextscale.model.transformer.layout import (
     position_count,
     with_begin,
 )
-from nextscale.model.transformer.model import NextScaleTransformer
-from nextscale.model.transformer.passes import Indices, list_pass_cells
-from nextscale.model.transformer.positions import Positions, grid_positions, rotations, text_positions
+from nextscale.model.transformer.sequence.passes import Indices, list_pass_cells
+from nextscale.model.transformer.sequence.positions import (
+    Positions,
+    grid_positions,
+    rotations,
+    text_positions,
+)
 
 _MIN_SHARED_POSITIONS = 64
 """The minimum length of a context that a CPU computes only once for all the rows that share it."""

@@ -15,7 +15,7 @@ import torch
 from torch import Tensor
 from torch.autograd.function import once_differentiable
 
-from nextscale.model.transformer.layout import PackedBatch
+from nextscale.model.transformer.sequence.layout import PackedBatch
 
 LONGEST_TILED = 1024
 """The maximum length of a document for tiled attention.

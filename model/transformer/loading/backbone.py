@@ -17,8 +17,9 @@ from torch.nn.functional import gelu
 
 from nextscale.model.hub import local_folder
 from nextscale.model.meta_init import init_on_meta
-from nextscale.model.transformer.architectures import decoder_fields
-from nextscale.model.transformer.checkpoint import (
+from nextscale.model.transformer.config import TransformerConfig
+from nextscale.model.transformer.loading.architectures import decoder_fields
+from nextscale.model.transformer.loading.checkpoint import (
     StoredTensor,
     check_tensors,
     copy_tensors,
@@ -26,7 +27,6 @@ from nextscale.model.transformer.checkpoint import (
     list_tensors,
     weight_files,
 )
-from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.model import NextScaleTransformer
 
 _UNUSED = re.compile(r"(model\.)?(visual|vision_model|connector)\..+|.+\.rotary_emb\.inv_freq")

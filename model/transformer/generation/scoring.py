@@ -19,10 +19,10 @@ from torch import Tensor
 
 from nextscale.model.portable_ops import copy_to_device
 from nextscale.model.scales import ScaleSchedule
-from nextscale.model.transformer.layout import ImagePart, Part, pack, position_count, with_begin
+from nextscale.model.transformer.generation.sampling import Branch, SamplingOptions, scale_progress
+from nextscale.model.transformer.generation.writer import has_images
 from nextscale.model.transformer.model import NextScaleTransformer
-from nextscale.model.transformer.sampling import Branch, SamplingOptions, scale_progress
-from nextscale.model.transformer.writer import has_images
+from nextscale.model.transformer.sequence.layout import ImagePart, Part, pack, position_count, with_begin
 
 
 def code_log_probabilities(

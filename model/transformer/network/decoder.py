@@ -20,13 +20,13 @@ from torch.nn.functional import silu
 from torch.utils.checkpoint import checkpoint
 
 from nextscale.model.autocast import cast_for_autocast
-from nextscale.model.transformer.adapter import AdaptedLinear, adapted
-from nextscale.model.transformer.attention import Attend
 from nextscale.model.transformer.config import TransformerConfig
-from nextscale.model.transformer.cpu_training import IN_LOSS, Normalisation, in_loss, trains_on_cpu
-from nextscale.model.transformer.experts import Experts
-from nextscale.model.transformer.kernels import compiled_for_any_length
-from nextscale.model.transformer.positions import rotate
+from nextscale.model.transformer.network.adapter import AdaptedLinear, adapted
+from nextscale.model.transformer.network.attention import Attend
+from nextscale.model.transformer.network.cpu_training import IN_LOSS, Normalisation, in_loss, trains_on_cpu
+from nextscale.model.transformer.network.experts import Experts
+from nextscale.model.transformer.network.kernels import compiled_for_any_length
+from nextscale.model.transformer.sequence.positions import rotate
 
 Rotation = tuple[Tensor, Tensor]
 """The RoPE cosines and sines of all positions, [T, D] each."""

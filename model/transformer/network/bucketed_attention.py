@@ -19,7 +19,7 @@ from torch.nn.functional import pad, scaled_dot_product_attention
 
 from nextscale.model.autocast import cast_for_autocast
 from nextscale.model.portable_ops import copy_to_device
-from nextscale.model.transformer.layout import PackedBatch
+from nextscale.model.transformer.sequence.layout import PackedBatch
 
 _MIN_FILL = 0.75
 """The least length of a document, as a fraction of the longest document in its bucket."""

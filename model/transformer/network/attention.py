@@ -20,12 +20,12 @@ from torch import Tensor
 from torch.nn.functional import pad, scaled_dot_product_attention
 
 from nextscale.model.autocast import cast_for_autocast, suspend_autocast
-from nextscale.model.transformer.bucketed_attention import BucketedAttention
-from nextscale.model.transformer.cpu_training import trains_on_cpu
-from nextscale.model.transformer.flex_options import choose_kernel_options, padded_head_width
-from nextscale.model.transformer.kernels import compiled_on_gpu
-from nextscale.model.transformer.layout import PADDING, PackedBatch, allowed
-from nextscale.model.transformer.tiled_attention import LONGEST_TILED, Tile, TiledAttention, tiles
+from nextscale.model.transformer.network.bucketed_attention import BucketedAttention
+from nextscale.model.transformer.network.cpu_training import trains_on_cpu
+from nextscale.model.transformer.network.flex_options import choose_kernel_options, padded_head_width
+from nextscale.model.transformer.network.kernels import compiled_on_gpu
+from nextscale.model.transformer.network.tiled_attention import LONGEST_TILED, Tile, TiledAttention, tiles
+from nextscale.model.transformer.sequence.layout import PADDING, PackedBatch, allowed
 
 if TYPE_CHECKING:  # Importing FlexAttention loads SymPy, which generation does not need.
     from torch.nn.attention.flex_attention import BlockMask

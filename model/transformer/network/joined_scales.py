@@ -22,8 +22,13 @@ from torch.nn.functional import pad
 
 from nextscale.model.portable_ops import copy_to_device
 from nextscale.model.scales import Grid
-from nextscale.model.transformer.extra_inputs import WINDOW_CELLS, ExtraInputs, encode_centres
-from nextscale.model.transformer.passes import PASS_WINDOW_CELLS, Indices, PassInputs, describe_passes
+from nextscale.model.transformer.network.extra_inputs import WINDOW_CELLS, ExtraInputs, encode_centres
+from nextscale.model.transformer.sequence.passes import (
+    PASS_WINDOW_CELLS,
+    Indices,
+    PassInputs,
+    describe_passes,
+)
 
 _OUTSIDE = -1
 """The index of a cell that a window does not see. It selects a cell of zeros that follows all others."""

@@ -25,15 +25,10 @@ from torch import Tensor
 
 from nextscale.model.portable_ops import copy_to_device
 from nextscale.model.scales import ScaleSchedule
-from nextscale.model.transformer.adapter import adapted
-from nextscale.model.transformer.attention import without_cudnn_attention
 from nextscale.model.transformer.config import TransformerConfig
-from nextscale.model.transformer.device_codes import report_divergence, take_scale
-from nextscale.model.transformer.guided_sampling import Drawn, GuidedStates, draw_scale
-from nextscale.model.transformer.layout import ImagePart, Part, TextPart, position_count
-from nextscale.model.transformer.model import NextScaleTransformer
-from nextscale.model.transformer.passes import Indices, list_pass_cells
-from nextscale.model.transformer.sampling import (
+from nextscale.model.transformer.generation.device_codes import report_divergence, take_scale
+from nextscale.model.transformer.generation.guided_sampling import Drawn, GuidedStates, draw_scale
+from nextscale.model.transformer.generation.sampling import (
     Branch,
     SamplingOptions,
     TextSampling,
@@ -41,8 +36,13 @@ from nextscale.model.transformer.sampling import (
     draw,
     scale_progress,
 )
-from nextscale.model.transformer.session import Session
-from nextscale.model.transformer.writer import Request, UnfinishedImage, Writer, has_images
+from nextscale.model.transformer.generation.session import Session
+from nextscale.model.transformer.generation.writer import Request, UnfinishedImage, Writer, has_images
+from nextscale.model.transformer.model import NextScaleTransformer
+from nextscale.model.transformer.network.adapter import adapted
+from nextscale.model.transformer.network.attention import without_cudnn_attention
+from nextscale.model.transformer.sequence.layout import ImagePart, Part, TextPart, position_count
+from nextscale.model.transformer.sequence.passes import Indices, list_pass_cells
 
 Decode = Callable[..., Tensor]
 Progress = Callable[[int, int, str], None]

@@ -33,8 +33,8 @@ from torch import Tensor
 from nextscale.model.portable_ops import copy_to_device
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.transformer.config import ContextMode, TransformerConfig
-from nextscale.model.transformer.passes import assign_passes
-from nextscale.model.transformer.positions import Positions, grid_positions, text_positions
+from nextscale.model.transformer.sequence.passes import assign_passes
+from nextscale.model.transformer.sequence.positions import Positions, grid_positions, text_positions
 
 IGNORED = -100
 """The target id of a position that has no loss."""

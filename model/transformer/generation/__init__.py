@@ -1,0 +1,1 @@
+"""Generate text token by token and images scale by scale. Read `generate.py` first."""

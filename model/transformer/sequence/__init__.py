@@ -1,0 +1,1 @@
+"""Turn documents into a sequence, with its positions, mask, targets and cost. Read `layout.py` first."""
