@@ -140,8 +140,8 @@ def pretend_gpu_machine(**card: Any) -> Iterator[dict[str, JobCounts]]:
         "jobs.common.runtime.units._outcomes": _run_units,
         "jobs.common.runtime.units._start_ahead": lambda _module: None,
         "jobs.common.training.launching.workers._run_on_ray": machine.run_training,
-        "jobs.train.run.spare_cores": lambda: 0,
-        "jobs.train.run.start_engine": _start_without_deepspeed,
+        "jobs.train.trainer.spare_cores": lambda: 0,
+        "jobs.train.trainer.start_engine": _start_without_deepspeed,
         "jobs.reinforce.run.start_engine": _start_without_deepspeed,
     }
     # A collection follows every job, and would search all that earlier tests have left.

@@ -306,6 +306,11 @@ def test_no_import_goes_up_between_the_folders_of_jobs() -> None:
             "imports nextscale.jobs.compat.legacy_trainings",
         ),
         ("compat/legacy_trainings.py", "import nextscale.jobs.train", None),
+        (
+            "common/training/loop.py",
+            "import nextscale.jobs.train.loader",
+            "imports nextscale.jobs.train.loader",
+        ),
         ("train/run.py", "from nextscale.jobs.common.models.load import load_text", None),
         ("common/models/load.py", "from nextscale.jobs.train.settings import Stage", None),
     ],
@@ -318,6 +323,32 @@ def test_a_climbing_import_in_jobs_is_found(
     place.parent.mkdir(parents=True, exist_ok=True)
     place.write_text(line)
     assert climbs_in_jobs(tmp_path) == ([f"jobs/{file} {problem}"] if problem else [])
+
+
+def find_training_leaks(root: Path) -> list[str]:
+    """List the shared machinery's imports of packs or families, and other trainings' imports of a stage."""
+    forbidden = {
+        "common/training": {"infra.families", "jobs.pack", "jobs.train", "jobs.common.formats.token_readers"},
+        "tokenize": {"jobs.train.run", "jobs.train.trainer"},
+        "reinforce": {"jobs.train.run", "jobs.train.trainer"},
+    }
+    return [
+        f"{path.relative_to(root)} imports {module}"
+        for folder, names in forbidden.items()
+        for path in sorted((root / "jobs" / folder).rglob("*.py"))
+        for module in sorted(_modules_imported(path, root))
+        if _within(module.removeprefix("nextscale."), names)
+    ]
+
+
+def test_the_trainings_share_only_the_common_machinery(tmp_path: Path) -> None:
+    assert find_training_leaks(ROOT) == []
+    (tmp_path / "jobs/common/training").mkdir(parents=True)
+    # The layers alone allow this import, because all settings are in the lowest layer.
+    (tmp_path / "jobs/common/training/loop.py").write_text("from nextscale.jobs.train.settings import Stage")
+    assert find_training_leaks(tmp_path) == [
+        "jobs/common/training/loop.py imports nextscale.jobs.train.settings"
+    ]
 
 
 def find_cycle(root: Path) -> list[str] | None:

@@ -87,7 +87,7 @@ GUARDS = {
         "torch.utils.data._utils": "test_workers_deliver_every_pack_once_and_the_home_s_model_reads_them"
     },
     "jobs/common/training/optimizers/deepspeed_setup.py": {
-        "DeepSpeedEngine _do_optimizer_sanity_check": "test_deepspeed_overlaps_zero_1_in_bf16",
+        "_do_optimizer_sanity_check": "test_deepspeed_overlaps_zero_1_in_bf16",
         "deepspeed.ops.__compatible_ops__": "test_deepspeed_compiles_nothing_on_a_cpu",
     },
     "jobs/common/training/optimizers/engine.py": {

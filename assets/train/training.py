@@ -19,8 +19,9 @@ from nextscale.infra.files import storage
 from nextscale.infra.job import Resources
 from nextscale.jobs.common.fingerprints.shipped_models import find_shipped
 from nextscale.jobs.common.recipe import Device, Recipe
+from nextscale.jobs.common.training.checkpoints.settings import BEST
 from nextscale.jobs.train.held_out.prose_record import MAX_RISE, PROSE, ProseLoss
-from nextscale.jobs.train.settings import BEST, HOW_IT_RUNS, IN_PACKS, TrainSettings
+from nextscale.jobs.train.settings import HOW_IT_RUNS, IN_PACKS, TrainSettings
 
 METRICS = "data/metrics.parquet"
 COARSE_SCALES = 3

@@ -26,7 +26,7 @@ from bench.orchestration.demo import nextscale, status
 from nextscale.jobs.common.formats.token_readers import DocumentReader, read_on
 from nextscale.jobs.common.models.load import load_text, load_tokenizer
 from nextscale.jobs.common.recipe import read_recipe
-from nextscale.jobs.common.training.checkpoints.manager import read_checkpoint
+from nextscale.jobs.common.training.checkpoints.reading import read_checkpoint
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.generate.generator import Ask, Generator, of_images, sample_seeds
 from nextscale.jobs.train.start import overwrite

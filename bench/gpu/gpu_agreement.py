@@ -25,8 +25,7 @@ from nextscale.jobs.common.encoders.encoder import load_encoder
 from nextscale.jobs.common.media.tensors import compute_dtype, to_tensor
 from nextscale.jobs.common.models.load import load_text
 from nextscale.jobs.common.runtime.batch_runner import Runner
-from nextscale.jobs.common.training.loss_scale import INITIAL_SCALE
-from nextscale.jobs.common.training.precision import how_to_compute
+from nextscale.jobs.common.training.precision import INITIAL_SCALE, how_to_compute
 from nextscale.jobs.generate.model import Model
 from nextscale.jobs.tokenize.extract.codes import AS_IT_IS, PictureEncoder
 from nextscale.jobs.tokenize.extract.prepare import Picture

@@ -18,7 +18,7 @@ from nextscale.jobs.common.fingerprints.shipped_models import find_shipped
 from nextscale.jobs.common.models.card_settings import Card
 from nextscale.jobs.common.models.exported import Exported, Training
 from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.training.checkpoints.manager import continued_runs
+from nextscale.jobs.common.training.checkpoints.reading import continued_runs
 from nextscale.jobs.common.training.reporting.progress import read_progress
 from nextscale.jobs.common.training.reporting.run_files import measurements
 from nextscale.jobs.evaluate.metrics_table import as_markdown

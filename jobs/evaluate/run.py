@@ -30,7 +30,7 @@ from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, Receip
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.charts.bars import bar_chart
 from nextscale.jobs.common.charts.sheets import SampleRow, contact_sheet, sample_grid
-from nextscale.jobs.common.training.checkpoints.manager import finished_steps, read_checkpoint
+from nextscale.jobs.common.training.checkpoints.reading import finished_steps, read_checkpoint
 from nextscale.jobs.curate.catalogue import kept_rows
 from nextscale.jobs.curate.corrections.settings import captioned_folders
 from nextscale.jobs.evaluate.settings import CAPTIONS, EvaluateSettings, Prompts

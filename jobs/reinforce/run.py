@@ -37,6 +37,7 @@ from nextscale.jobs.common.training.launching.out_of_memory import for_batches
 from nextscale.jobs.common.training.launching.workers import run_loop
 from nextscale.jobs.common.training.loop import (
     Task,
+    ends_on_shared_error,
     learning_rate,
     shared_checkpoints,
     sharing_task,
@@ -118,6 +119,7 @@ def run(spec: JobSpec[ReinforceSettings], report: Reporter) -> Manifest:
     return commit_training(spec, report, "Rewards", "mean reward per step", **figures)
 
 
+@ends_on_shared_error
 def reinforce(world: World, task: Task[ReinforceSettings]) -> Ending:
     """Run one worker's GRPO loop from the newest checkpoint to the end. Rank 0 writes the model.
 
@@ -125,19 +127,11 @@ def reinforce(world: World, task: Task[ReinforceSettings]) -> Ending:
         An error on every rank if a reward model does not answer, or if the loss is no longer finite.
     """
     section = task.settings.reinforcement
-    with computing_on(section.threads):
-        try:
-            trainer = _Trainer(world, task)
-        except SharedError as error:  # The checkpoint is unreadable, and a restart would not help.
-            return error
-        with closing(trainer.rollouts):
-            try:
-                trainer.rollouts.prepare()
-                return train_to_end(
-                    world, trainer, section.steps, section.checkpoint_every, precision_key=PRECISION_KEY
-                )
-            except SharedError as error:
-                return error
+    with computing_on(section.threads), closing((trainer := GrpoTrainer(world, task)).rollouts):
+        trainer.rollouts.prepare()
+        return train_to_end(
+            world, trainer, section.steps, section.checkpoint_every, precision_key=PRECISION_KEY
+        )
 
 
 @dataclass(frozen=True)
@@ -217,7 +211,7 @@ def batches_of(group: Group, section: Reinforcement) -> list[Batch]:
     ]
 
 
-class _Trainer:
+class GrpoTrainer:
     """The `Trainer` for GRPO, which holds one worker's policy, reference model, optimizer and rollouts."""
 
     def __init__(self, world: World, task: Task[ReinforceSettings]) -> None:
@@ -238,15 +232,13 @@ class _Trainer:
             "parameters": sum(weight.numel() for weight in model.parameters()),
             "trained_parameters": sum(weight.numel() for weight in trained(model).values()),
         }
-        is_alone = world.size == 1 and world.device.type == "cpu"
         groups = math.ceil(section.prompts_per_step / world.size)
         self._merged = count_merged_groups(world, self._generator, section, groups)
         groups = math.ceil(groups / self._merged)
         # DeepSpeed needs every process to run the same number of micro-batches in every step.
-        self._batches = (
-            1 if is_alone else groups * math.ceil(section.pictures_per_prompt / section.pictures_per_batch)
-        )
-        zero_stage, decay = None if is_alone else 1, section.weight_decay
+        per_group = math.ceil(section.pictures_per_prompt / section.pictures_per_batch)
+        self._batches = 1 if world.is_lone_cpu else groups * per_group
+        zero_stage, decay = None if world.is_lone_cpu else 1, section.weight_decay
         exact = None
         if world.rank == 0 and dtype != torch.float32:
             exact = {name: weight.detach() for name, weight in start_policy(task).named_parameters()}

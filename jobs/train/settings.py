@@ -13,6 +13,7 @@ from nextscale.infra.config.section import Section, Weights, is_none
 from nextscale.infra.families import FAMILIES
 from nextscale.infra.outputs.document import Family
 from nextscale.jobs.common.models.settings import Model, SmallDecoderName
+from nextscale.jobs.common.training.checkpoints.settings import steps_in
 from nextscale.jobs.common.training.optimizers.settings import OPTIMIZERS, OptimizerName
 from nextscale.jobs.evaluate.settings import Evaluation
 from nextscale.jobs.pack.settings import Packing, Portion
@@ -438,17 +439,6 @@ def keep_chosen_mixtures(recipe: dict[str, Any], chosen: Collection[str]) -> dic
 
 
 _ZEROS = ("0", "0.0")
-
-BEST = -1
-"""The placeholder step number that stands for the checkpoint with the lowest held-out loss."""
-
-
-def steps_in(text: str) -> tuple[int, ...]:
-    """Parse the checkpoint steps in `5000`, `4000+4500+5000` or `best`. Return () for any other text."""
-    if text == "best":
-        return (BEST,)
-    steps = text.split("+")
-    return tuple(map(int, steps)) if all(step.isdecimal() for step in steps) else ()
 
 
 _LOSSY_FROM, _ALL_PACKS = 500_000_000, "learnt_from_all_packs"

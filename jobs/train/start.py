@@ -31,8 +31,8 @@ from nextscale.jobs.common.models.load import (
 )
 from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.common.models.stored import StoredTensors
-from nextscale.jobs.common.training.checkpoints.manager import Saved, read_checkpoints
 from nextscale.jobs.common.training.checkpoints.merged_lora import FACTORS
+from nextscale.jobs.common.training.checkpoints.reading import Saved, read_checkpoints
 from nextscale.jobs.common.training.loop import Task, task_of
 from nextscale.jobs.common.training.process_group import ALONE, World
 from nextscale.jobs.common.training.reporting.publish import publish_folder

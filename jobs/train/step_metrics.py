@@ -5,17 +5,21 @@ Shapes: T positions, P supervised positions, D documents, F families, S text and
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 import torch
 from torch import Tensor
 
 from nextscale.jobs.common.training.process_group import World
-from nextscale.jobs.common.training.reporting.publish import OF_FAMILY, Row
+from nextscale.jobs.common.training.reporting.publish import Row
 from nextscale.jobs.pack.records import FAMILIES
 from nextscale.jobs.train.held_out.by_document import DocumentLoss, hash_document
 from nextscale.jobs.train.loader import Batch
 from nextscale.model.transformer.loss import LossReport
+from nextscale.model.transformer.network.experts import load_figures
+
+OF_FAMILY = "loss/family/"
+"""The prefix of the metrics that hold the loss on one family's documents. The family's name follows it."""
 
 
 def average_losses(world: World, batches: Sequence[Batch], reports: Sequence[LossReport], scales: int) -> Row:
@@ -42,6 +46,12 @@ def average_losses(world: World, batches: Sequence[Batch], reports: Sequence[Los
     return _mean_losses(world.sum(sums_NFS), world.sum(total))
 
 
+def measure_expert_loads(world: World, reports: Sequence[LossReport]) -> Row:
+    """Return the experts' load-balance metrics over all processes, if any, ignoring spare batches."""
+    loads = [one.loads_LX * (one.weight_sum > 0) for one in reports if one.loads_LX is not None]
+    return load_figures(world.sum(torch.stack(loads).sum(0))) if loads else {}
+
+
 def list_document_losses(
     batches: Sequence[Batch], reports: Sequence[LossReport]
 ) -> list[tuple[str, DocumentLoss]]:
@@ -52,6 +62,21 @@ def list_document_losses(
         if report.weight_sum
         for pair in zip(batch.families, _sum_by_document(batch, report), strict=True)
     ]
+
+
+def by_modality(row: Mapping[str, float | None]) -> dict[str, float]:
+    """Return the mean `image` loss and `text` loss, in nats per token, from a step's metrics.
+
+    The paper's Figures 8 and 9 show these two. A modality without tokens in the step is omitted.
+    """
+    known = {name: value for name, value in row.items() if value is not None}
+    scales = [name.removeprefix("loss/") for name in known if name.startswith("loss/scale_")]
+    found = {}
+    if tokens := sum(known[f"tokens/{scale}"] for scale in scales):
+        found["image"] = sum(known[f"loss/{scale}"] * known[f"tokens/{scale}"] for scale in scales) / tokens
+    if "loss/text" in known:
+        found["text"] = known["loss/text"]
+    return found
 
 
 def _copy_to_cpu(reports: Sequence[LossReport]) -> list[LossReport]:

@@ -86,9 +86,7 @@ def continue_model(model: StoredModel, more: int, experiment: bool = False, adop
 
 def _fit_to_data(model: StoredModel, more: int, data: SharedData) -> Workspace:
     """Bring a model's packs up to date, and return the workspace that continues the model on them."""
-    from nextscale.jobs.common.training.checkpoints.manager import (
-        find_intact_step,  # This import loads torch.
-    )
+    from nextscale.jobs.common.training.checkpoints.reading import find_intact_step
 
     longer, key, end = prepare_continuation(model, more), model.place.asset.key, model.length + more
     if (step := find_intact_step(model.place.folder, end + 1)) is None:

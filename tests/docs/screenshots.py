@@ -9,8 +9,12 @@ from tests.pipelines.browser import wait_on_page
 WIDTH = 1280
 
 _SHORTEN = """
-    document.querySelectorAll('wbr').forEach(one => one.remove());  // They split paths into several texts.
-    document.body.normalize();
+    // A `wbr` splits a path into several texts. Charts need their empty texts, so only its parent is joined.
+    for (const one of document.querySelectorAll('wbr')) {
+        const parent = one.parentNode;
+        one.remove();
+        parent.normalize();
+    }
     const texts = document.createTreeWalker(document.body, NodeFilter.SHOW_TEXT);
     while (texts.nextNode()) texts.currentNode.data = texts.currentNode.data.replaceAll(arguments[0], '…');
 """

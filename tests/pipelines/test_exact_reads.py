@@ -21,7 +21,7 @@ RECORDER = """
 import importlib.abc, importlib.util, json, os, sys, time
 
 def record(module):
-    batches, step, read = module.PackLoader.batches, module._Trainer.step, []
+    batches, step, read = module.PackLoader.batches, module.StageTrainer.step, []
 
     def recording_batches(loader, slots):
         read[:] = [one.sample_id for slot in slots if not slot.is_spare for one in loader.reader[slot.pack]]
@@ -34,11 +34,11 @@ def record(module):
         time.sleep(600 * (str(number + 1) == os.environ["HALT_AT"]))
         return step(trainer, number, *arguments)
 
-    module.PackLoader.batches, module._Trainer.step = recording_batches, recording_step
+    module.PackLoader.batches, module.StageTrainer.step = recording_batches, recording_step
 
 class Finder(importlib.abc.MetaPathFinder):
     def find_spec(self, name, path, target=None):
-        if name == "nextscale.jobs.train.run":
+        if name == "nextscale.jobs.train.trainer":
             sys.meta_path.remove(self)
             spec = importlib.util.find_spec(name)
             run = spec.loader.exec_module

@@ -47,6 +47,7 @@ from nextscale.jobs.common.recipe.includes import Includes, parse_recipe
 from nextscale.jobs.common.recipe.inherited import inherit
 from nextscale.jobs.common.recipe.nightly_section import Nightly
 from nextscale.jobs.common.recipe.variants_section import Seeds, Variants
+from nextscale.jobs.common.training.checkpoints.settings import BEST
 from nextscale.jobs.common.vlm.settings import SourceText, VlmSettings
 from nextscale.jobs.curate.edit.settings import EditCuration
 from nextscale.jobs.curate.faces.settings import FaceBlur
@@ -70,7 +71,7 @@ from nextscale.jobs.reinforce.settings import Reinforcement
 from nextscale.jobs.tokenize.diffusion.settings import Diffusion
 from nextscale.jobs.tokenize.extract.settings import FrameLevel, Tokens
 from nextscale.jobs.tokenize.tokenizer.settings import Tokenizer, TokenizerEvaluation
-from nextscale.jobs.train.settings import BEST, Stage, keep_chosen_mixtures, with_one_length
+from nextscale.jobs.train.settings import Stage, keep_chosen_mixtures, with_one_length
 
 Device = Literal["auto", "cpu", "cuda"]
 

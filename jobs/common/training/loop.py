@@ -11,10 +11,8 @@ import time
 from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, replace
-from functools import partial
-from itertools import islice
-from statistics import median
-from typing import Any, Generic, Protocol, TypeVar
+from functools import partial, wraps
+from typing import Any, Generic, ParamSpec, Protocol, TypeVar
 
 import torch
 from pydantic import BaseModel
@@ -26,28 +24,15 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.manifest import digest, input_hashes
 from nextscale.jobs.common.training.checkpoints.manager import Checkpoints
 from nextscale.jobs.common.training.checkpoints.tensor_shards import NamedTensor
-from nextscale.jobs.common.training.divergence import LossCeiling
-from nextscale.jobs.common.training.loss_scale import describe_overflows
+from nextscale.jobs.common.training.divergence import LossCeiling, describe_divergence, is_sound, largest_norm
+from nextscale.jobs.common.training.precision import describe_overflows
 from nextscale.jobs.common.training.process_group import Ending, PastMetrics, Pause, SharedError, World
 from nextscale.jobs.common.training.reporting.publish import Row, loss_names, to_table
 from nextscale.jobs.common.training.reporting.run_files import OVERFLOW_METRIC, SCALE_METRIC, name_of
 
 S = TypeVar("S", bound=BaseModel)
 D = TypeVar("D")
-
-USUAL_STEPS = 100
-"""The number of preceding steps whose gradient norms define the typical norm."""
-SPIKE = 10.0
-"""The multiple of the typical gradient norm above which an update is skipped as a spike."""
-NEW_LEVEL = 3
-"""The number of latest steps whose median gradient norm can raise the limit for skipping updates.
-
-If most of these norms are large, they count as the new typical level instead of as a spike.
-"""
-MOST_SKIPPED = 10
-"""The maximum number of skipped updates in the last `USUAL_STEPS` steps. More than that is divergence."""
-MOST_NOT_FINITE = 3
-"""The number of consecutive non-finite gradients that counts as divergence. NaN weights never recover."""
+P = ParamSpec("P")
 
 
 @dataclass(frozen=True)
@@ -154,6 +139,20 @@ class Trainer(Protocol[D]):
         ...
 
 
+def ends_on_shared_error(loop: Callable[P, Ending]) -> Callable[P, Ending]:
+    """Make a training loop return a `SharedError` instead of raising it, so that no worker is restarted."""
+
+    @wraps(loop)
+    def run_to_ending(*arguments: P.args, **keywords: P.kwargs) -> Ending:
+        try:
+            return loop(*arguments, **keywords)
+        except SharedError as error:
+            return error
+
+    return run_to_ending
+
+
+@ends_on_shared_error
 def train_to_end(
     world: World,
     trainer: Trainer[D],
@@ -179,10 +178,7 @@ def train_to_end(
     """
     keep_freed_memory()
     with trainer.checkpoints as checkpoints:
-        try:
-            rows = trainer.resume()
-        except SharedError as error:  # the checkpoint is unreadable, and a restart would not help
-            return error
+        rows = trainer.resume()
         world.show(PastMetrics(rows.copy()))
         if not rows and world.rank == 0:
             _log_if_starting_over(world, checkpoints, other_way)
@@ -233,24 +229,6 @@ def is_saved(step: int, steps: int, checkpoint_every: int, checkpoints: Checkpoi
     return done % checkpoint_every == 0 or done == steps or checkpoints.keeps(done)
 
 
-def largest_norm(rows: Sequence[Row]) -> float:
-    """Return the gradient norm above which the next update is skipped, given the metrics of earlier steps.
-
-    The limit is infinite until there are enough earlier steps to compare with.
-    """
-    # Reinforcement learning has steps with nothing to learn. Their gradient is 0, and they are ignored.
-    latest = islice((row for row in reversed(rows) if row.get("gradient_norm") != 0), USUAL_STEPS)
-    norms = [row["gradient_norm"] for row in latest if "gradient_norm" in row]
-    if len(norms) < USUAL_STEPS - MOST_SKIPPED:
-        return math.inf
-    return SPIKE * max(median(norms), median(norms[:NEW_LEVEL]))
-
-
-def is_sound(norm: float, most_norm: float) -> bool:
-    """Return whether a gradient norm is finite and at most `most_norm`, so that the update may be applied."""
-    return math.isfinite(norm) and norm <= most_norm
-
-
 def _mark_if_skipped(world: World, row: Row, most_norm: float) -> Row:
     """Return a step's metrics, marked as `skipped` and without non-finite values if its update was skipped.
 
@@ -288,21 +266,8 @@ def _find_divergence_error(
     trainer: Trainer[Any], step: int, rows: Sequence[Row], steps: int, ceiling: LossCeiling | None
 ) -> UserError | None:
     """Return the trainer's error if the gradients or the losses up to `step` show divergence."""
-    what = _describe_divergence(rows, steps) or (ceiling and ceiling.broken(rows, steps))
+    what = describe_divergence(rows, steps) or (ceiling and ceiling.broken(rows, steps))
     return trainer.diverged(step, what) if what else None
-
-
-def _describe_divergence(rows: Sequence[Row], steps: int) -> str | None:
-    """Describe the symptom if the recent gradients show that training has diverged, or else return None."""
-    # At the last step one non-finite gradient is enough, because no later step can show that the weights are
-    # sound.
-    lost = MOST_NOT_FINITE if len(rows) < steps else 1
-    if len(rows) >= lost and all("gradient_norm" not in row for row in rows[-lost:]):
-        return "the gradient is not finite"
-    skipped = sum("skipped" in row for row in rows[-USUAL_STEPS:])
-    if skipped > MOST_SKIPPED:
-        return f"the gradient was far too large at {skipped} of the last {USUAL_STEPS} steps"
-    return None
 
 
 def _losses_first(row: Row) -> Row:

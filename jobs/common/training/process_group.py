@@ -179,6 +179,11 @@ class World:
             self.copy_from_first([tensor])
             yield name, tensor
 
+    @property
+    def is_lone_cpu(self) -> bool:
+        """Whether this is the only process, and it computes on a CPU."""
+        return self.size == 1 and self.device.type == "cpu"
+
     def barrier(self) -> None:
         """Wait for all processes."""
         if self.size > 1:
@@ -193,3 +198,12 @@ ALONE = World(0, 1, torch.device("cpu"), lambda *_: None)
 def alone(tell: Tell, log: Log = _LOG) -> Iterator[World]:
     """Yield a single-process `World` on the CPU, which needs no network."""
     yield World(0, 1, torch.device("cpu"), tell, log)
+
+
+@contextmanager
+def log_failures(log: Log, what: str) -> Iterator[None]:
+    """Log and suppress any exception, such as a full disk, a closed connection or expired credentials."""
+    try:
+        yield
+    except Exception as error:
+        log(f"{what} ({error}); training continues")

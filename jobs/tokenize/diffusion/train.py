@@ -16,26 +16,33 @@ from functools import partial
 
 import torch
 from safetensors.torch import load_file
-from torch import Tensor, nn
+from torch import Tensor
 from torch.nn.parallel import DistributedDataParallel
 
-from nextscale.infra.errors import UserError
-from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.media.tensors import computing_on
 from nextscale.jobs.common.models.load import load_tokenizer, model_folder, tokenizer_config
-from nextscale.jobs.common.training.checkpoints.manager import Checkpoints
 from nextscale.jobs.common.training.launching.out_of_memory import for_batches
 from nextscale.jobs.common.training.launching.workers import run_loop
-from nextscale.jobs.common.training.loop import Task, is_sound, learning_rate, task_of, train_to_end
-from nextscale.jobs.common.training.optimizers.state import moments, restore_moments
-from nextscale.jobs.common.training.process_group import Ending, SharedError, World
+from nextscale.jobs.common.training.loop import (
+    Task,
+    ends_on_shared_error,
+    learning_rate,
+    task_of,
+    train_to_end,
+)
+from nextscale.jobs.common.training.plain_trainer import (
+    PlainTrainer,
+    moments,
+    restore_moments,
+    update_weights,
+)
+from nextscale.jobs.common.training.process_group import Ending, World
 from nextscale.jobs.common.training.reporting.publish import (
     Row,
     commit_training,
-    finish_training,
     is_trained,
     to_rows,
 )
@@ -75,18 +82,15 @@ def run(spec: JobSpec[DiffusionSettings], report: Reporter) -> Manifest:
     return commit_training(spec, report, "Loss of the diffusion decoder", "mean squared error")
 
 
+@ends_on_shared_error
 def train(world: World, task: Task[DiffusionSettings]) -> Ending:
     """Run one worker's training loop from the newest checkpoint to the end. Rank 0 writes the result."""
     stage = task.settings.stage
     with computing_on(stage.threads):
-        try:
-            tokenizer = tokenizer_config(task.inputs["tokenizer/joint"][0])
-            here = world.gather(socket.gethostname()).count(socket.gethostname())
-            world.on_first(lambda: require_backbone(task.settings, tokenizer, world.device, here))
-            trainer = _Trainer(world, task)
-        except SharedError as error:
-            return error
-        return train_to_end(world, trainer, stage.steps, stage.checkpoint_every)
+        tokenizer = tokenizer_config(task.inputs["tokenizer/joint"][0])
+        here = world.gather(socket.gethostname()).count(socket.gethostname())
+        world.on_first(lambda: require_backbone(task.settings, tokenizer, world.device, here))
+        return train_to_end(world, DiffusionTrainer(world, task), stage.steps, stage.checkpoint_every)
 
 
 def decoder_config(settings: DiffusionSettings, tokenizer: TokenizerConfig) -> DecoderConfig:
@@ -114,11 +118,12 @@ def require_backbone(
         Published(settings.backbone).fetch()
 
 
-class _Trainer:
+class DiffusionTrainer(PlainTrainer):
     """The `Trainer` of the diffusion decoder, which holds one worker's networks, optimizer and images."""
 
     def __init__(self, world: World, task: Task[DiffusionSettings]) -> None:
-        self._world, self._task, self._stage = world, task, task.settings.stage
+        super().__init__(world, task, f"diffusion/{task.settings.stage_name}")
+        self._task, self._stage = task, task.settings.stage
         self._data = TrainingPictures(task, world.device)
         self._tokenizer = load_tokenizer(task.inputs["tokenizer/joint"][0]).to(world.device)
         config = decoder_config(task.settings, self._tokenizer.config)
@@ -131,7 +136,6 @@ class _Trainer:
         self._shared: DistributedDataParallel | None = None
         self._weights = self._decoder.learning()
         self._optimizer = torch.optim.Adam(self._weights.values(), betas=(0.9, 0.99), fused=True)
-        self.checkpoints = Checkpoints(task.output, world, lambda _: task.origin)
 
     def resume(self) -> list[Row]:
         """Restore the newest checkpoint, or load the previous stage's weights. Return the metrics so far."""
@@ -167,12 +171,8 @@ class _Trainer:
         """Run one optimizer step, and return its metrics over all workers."""
         s = self._stage
         rate = learning_rate(step, s.steps, s.learning_rate, s.warmup_steps, FINAL_LEARNING_RATE)
-        self._optimizer.param_groups[0]["lr"] = rate
-        self._optimizer.zero_grad(set_to_none=True)
         loss = float(self._world.sum(self._backward(step, data))) / self._world.size
-        norm = float(nn.utils.clip_grad_norm_(self._weights.values(), GRADIENT_CLIP))
-        if is_sound(norm, most_norm):
-            self._optimizer.step()
+        norm = update_weights(self._weights.values(), [self._optimizer], rate, GRADIENT_CLIP, most_norm)
         return {"step": step + 1, "learning_rate": rate, "gradient_norm": norm, "loss": loss}
 
     def _backward(self, step: int, images_B3HW: Tensor) -> Tensor:
@@ -199,11 +199,6 @@ class _Trainer:
         """Return a step's throughput in images per second, over all workers."""
         return {"pictures_per_second": self._stage.batch_size / seconds}
 
-    def diverged(self, step: int, what: str) -> UserError:
-        """Build the error that reports a diverged training, and advises a lower learning rate."""
-        where = f"diffusion/{self._task.settings.stage_name}"
-        return UserError(f"{what} at step {step + 1}", where, "Lower learning_rate")
-
     def tensors(self) -> Iterator[tuple[str, Tensor]]:
         """Yield the named tensors for a checkpoint: the trainable weights and the optimizer state."""
         yield from self._weights.items()
@@ -212,11 +207,8 @@ class _Trainer:
     def publish(self, rows: list[Row]) -> None:
         """On rank 0, write the trained weights and the metrics, and then the receipt. Other ranks wait."""
         if self._world.rank == 0:
-            output = Output(self._task.output)
             figures = {"parameters": sum(weight.numel() for weight in self._weights.values())}
-            with storage.temporary_folder(output.uri) as folder:
-                self._decoder.save(folder)
-                finish_training(output, folder, rows, self._data.counts, figures)
+            self._publish(self._decoder.save, rows, self._data.counts, figures)
         self._world.barrier()
 
 

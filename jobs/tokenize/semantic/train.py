@@ -19,7 +19,6 @@ from torch import Tensor, nn
 from transformers import Siglip2Model
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import Manifest, Output
@@ -29,17 +28,26 @@ from nextscale.jobs.common.charts.sheets import contact_sheet
 from nextscale.jobs.common.encoders.encoder import TrainedOn
 from nextscale.jobs.common.media.tensors import computing_on, mixed_precision, to_images
 from nextscale.jobs.common.models.load import load_text, preset_config, published_folder
-from nextscale.jobs.common.training.checkpoints.manager import Checkpoints
 from nextscale.jobs.common.training.launching.out_of_memory import for_whole_batch
 from nextscale.jobs.common.training.launching.workers import run_loop
-from nextscale.jobs.common.training.loop import Task, is_sound, learning_rate, task_of, train_to_end
+from nextscale.jobs.common.training.loop import (
+    Task,
+    ends_on_shared_error,
+    learning_rate,
+    task_of,
+    train_to_end,
+)
 from nextscale.jobs.common.training.optimizers.muon import Muon
-from nextscale.jobs.common.training.optimizers.state import moments, restore_moments
+from nextscale.jobs.common.training.plain_trainer import (
+    PlainTrainer,
+    moments,
+    restore_moments,
+    update_weights,
+)
 from nextscale.jobs.common.training.process_group import Ending, World
 from nextscale.jobs.common.training.reporting.publish import (
     Row,
     commit_training,
-    finish_training,
     is_trained,
     to_rows,
 )
@@ -120,6 +128,7 @@ def _find_and_split(task: Task[SemanticSettings]) -> tuple[Captioned, list[int],
     return found, *hold_out(found.rows["sample_id"].to_pylist(), found.rows[SPLIT].to_pylist())
 
 
+@ends_on_shared_error
 def train(world: World, task: Task[SemanticSettings]) -> Ending:
     """Train the semantic encoder from the newest checkpoint to the last step, then evaluate and publish it.
 
@@ -128,19 +137,19 @@ def train(world: World, task: Task[SemanticSettings]) -> Ending:
     """
     settings = task.settings.semantic
     with computing_on(settings.threads):
-        return train_to_end(world, _Trainer(world, task), settings.steps, settings.checkpoint_every)
+        return train_to_end(world, SemanticTrainer(world, task), settings.steps, settings.checkpoint_every)
 
 
-class _Trainer:
+class SemanticTrainer(PlainTrainer):
     """The `Trainer` of the semantic encoder, which runs in a single process."""
 
     def __init__(self, world: World, task: Task[SemanticSettings]) -> None:
-        self._world, self._task, self._settings = world, task, task.settings.semantic
+        super().__init__(world, task, "semantic encoder training")
+        self._task, self._settings = task, task.settings.semantic
         self._found, trained, held_out = _find_and_split(task)
         text = load_text(task.settings.text_tokenizer)
         pairs = read_pairs(self._found.rows, self._settings.side, text)
         self._trained, self._held_out = pairs.select(trained), pairs.select(held_out)
-        self.checkpoints = Checkpoints(task.output, world, lambda _: task.origin)
         self._saved = self.checkpoints.load_newest(self._settings.steps)
         start_from = self._settings.start_from
         weights = self._saved.tensors if self._saved else _weights_of(start_from) if start_from else None
@@ -181,27 +190,17 @@ class _Trainer:
         """Run one training step with the sigmoid loss, and return its metrics."""
         s, (images_B3HW, ids_BT) = self._settings, data
         rate = learning_rate(step, s.steps, s.learning_rate, s.warmup_steps, FINAL_LEARNING_RATE)
-        for group in (group for optimizer in self._optimizers for group in optimizer.param_groups):
-            group["lr"] = rate
         with mixed_precision(self._world.device):
             images_BD = embed_images(self._encoder, images_B3HW.to(self._world.device))
             texts_BD = embed_texts(self._encoder, ids_BT.to(self._world.device))
         loss = sigmoid_loss(self._encoder, images_BD.float(), texts_BD.float())
-        self._encoder.zero_grad(set_to_none=True)
         torch.autograd.backward(loss)
-        norm = float(nn.utils.clip_grad_norm_(self._encoder.parameters(), GRADIENT_CLIP))
-        if is_sound(norm, most_norm):
-            for optimizer in self._optimizers:
-                optimizer.step()
+        norm = update_weights(self._encoder.parameters(), self._optimizers, rate, GRADIENT_CLIP, most_norm)
         return {"step": step + 1, "learning_rate": rate, "gradient_norm": norm, "loss": loss.item()}
 
     def speed(self, _row: Row, seconds: float) -> Row:
         """Return a step's throughput in images per second."""
         return {"pictures_per_second": self._size / seconds}
-
-    def diverged(self, step: int, what: str) -> UserError:
-        """Build the error which reports that the semantic encoder's training diverged at `step`."""
-        return UserError(f"{what} at step {step + 1}", "semantic encoder training", "Lower learning_rate")
 
     def tensors(self) -> Iterator[tuple[str, Tensor]]:
         """Yield the tensors to checkpoint: the encoder's weights and the state of its optimizers."""
@@ -211,10 +210,9 @@ class _Trainer:
 
     def publish(self, rows: list[Row]) -> None:
         """Evaluate the encoder on the held-out pairs, and publish it followed by the receipt."""
-        output = Output(self._task.output)
         self._encoder.eval()
         first = {caption: n for n, caption in reversed(list(enumerate(self._held_out.captions)))}
-        figures = evaluate(self._encoder, self._held_out.select(sorted(first.values())), output)
+        figures = evaluate(self._encoder, self._held_out.select(sorted(first.values())), self._output)
         figures["parameters"] = sum(p.numel() for p in self._encoder.parameters())
         kept = len(self._trained)
         rejected = {
@@ -223,11 +221,11 @@ class _Trainer:
             "held_out": len(self._held_out),
         }
         counts = Counts(total=kept + sum(rejected.values()), kept=kept, rejected=rejected)
-        with storage.temporary_folder(output.uri) as folder:
-            save_semantic_encoder(self._encoder, folder)
-            inputs = TrainedOn(self._task.settings.text_tokenizer, CONTEXT, self._settings.side)
-            inputs.save(Path(folder))
-            finish_training(output, folder, rows, counts, figures)
+        self._publish(self._save, rows, counts, figures)
+
+    def _save(self, folder: str) -> None:
+        save_semantic_encoder(self._encoder, folder)
+        TrainedOn(self._task.settings.text_tokenizer, CONTEXT, self._settings.side).save(Path(folder))
 
 
 def _weights_of(name: str) -> dict[str, Tensor]:

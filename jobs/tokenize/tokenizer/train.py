@@ -17,7 +17,6 @@ from torch.nn.parallel import DistributedDataParallel
 from torch.optim.swa_utils import AveragedModel, get_ema_multi_avg_fn
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import Manifest, Output, read_manifest
@@ -25,16 +24,25 @@ from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.formats.curated_tars import LARGEST_SQUARE
 from nextscale.jobs.common.media.images import MAX_ENLARGEMENT
 from nextscale.jobs.common.media.tensors import computing_on, mixed_precision
-from nextscale.jobs.common.training.checkpoints.manager import Checkpoints
 from nextscale.jobs.common.training.launching.out_of_memory import for_batches
 from nextscale.jobs.common.training.launching.workers import run_loop
-from nextscale.jobs.common.training.loop import Task, is_sound, learning_rate, task_of, train_to_end
-from nextscale.jobs.common.training.optimizers.state import moments, restore_moments
+from nextscale.jobs.common.training.loop import (
+    Task,
+    ends_on_shared_error,
+    learning_rate,
+    task_of,
+    train_to_end,
+)
+from nextscale.jobs.common.training.plain_trainer import (
+    PlainTrainer,
+    moments,
+    restore_moments,
+    update_weights,
+)
 from nextscale.jobs.common.training.process_group import Ending, World
 from nextscale.jobs.common.training.reporting.publish import (
     Row,
     commit_training,
-    finish_training,
     is_trained,
     to_rows,
 )
@@ -125,6 +133,7 @@ def _require_sizes(spec: JobSpec[TokenizerSettings]) -> None:
             raise UserError(what, f"levels.{name}", "Use a smaller level, or larger images")
 
 
+@ends_on_shared_error
 def train(world: World, task: Task[TokenizerSettings]) -> Ending:
     """Train a tokenizer stage in one worker, from the newest checkpoint to the last step.
 
@@ -136,7 +145,7 @@ def train(world: World, task: Task[TokenizerSettings]) -> Ending:
     settings = task.settings.tokenizer
     with computing_on(settings.threads):
         return train_to_end(
-            world, _Trainer(world, task), task.settings.stage.steps, settings.checkpoint_every
+            world, TokenizerTrainer(world, task), task.settings.stage.steps, settings.checkpoint_every
         )
 
 
@@ -157,16 +166,16 @@ class _DiscriminatorTrainer:
         with mixed_precision(images_BCHW.device):
             loss: Tensor = self._loss(images_BCHW, reconstructions_BCHW.detach())
         torch.autograd.backward(loss)
-        _update(self.optimizer, rate)
+        update_weights(self.discriminator.parameters(), [self.optimizer], rate, GRADIENT_CLIP)
         return loss.detach()
 
 
-class _Trainer:
+class TokenizerTrainer(PlainTrainer):
     """The `Trainer` of a tokenizer stage, which holds one process's model, optimizers and images."""
 
     def __init__(self, world: World, task: Task[TokenizerSettings]) -> None:
-        self._world, self._task = world, task
-        self._settings, self._stage = task.settings.tokenizer, task.settings.stage
+        super().__init__(world, task, "tokenizer training")
+        self._task, self._settings, self._stage = task, task.settings.tokenizer, task.settings.stage
         images = ImageTable(task.inputs["t2i/captioned"])
         self._pictures = Pictures(images, world.device)
         numbers, self._held_out = hold_out_table(images)
@@ -195,7 +204,6 @@ class _Trainer:
             self._learning["average"] = self._average
         if self._settings.gradient_checkpointing:
             checkpoint_blocks(self._tokenizer)
-        self.checkpoints = Checkpoints(task.output, world, lambda _: task.origin)
 
     def _buckets(self, numbers: Indices) -> list[Bucket]:
         """Group the training images into buckets at every level, oversampling faces (paper 3.1)."""
@@ -254,7 +262,7 @@ class _Trainer:
             judge.discriminator if judge else None,
             self._settings.at_once(len(numbers), self._world.size),
         )
-        norm = _update(self._optimizer, rate, most_norm)
+        norm = update_weights(self._parameters, [self._optimizer], rate, GRADIENT_CLIP, most_norm)
         if judge:
             losses["discriminator"] = judge.step(data, reconstructions_BCHW, rate)
         if self._average is not None:
@@ -269,10 +277,6 @@ class _Trainer:
     def speed(self, row: Row, seconds: float) -> Row:
         """Return a step's throughput in images per second, over all processes."""
         return {"pictures_per_second": len(self._order.batch(int(row["step"]) - 1).numbers) / seconds}
-
-    def diverged(self, step: int, what: str) -> UserError:
-        """Build the error which reports that the tokenizer training diverged at `step`."""
-        return UserError(f"{what} at step {step + 1}", "tokenizer training", "Lower learning_rate")
 
     def _revive(self, step: int) -> None:
         """Reinitialise unused codes from image features, if a codebook revival is due at `step`."""
@@ -331,32 +335,16 @@ class _Trainer:
             # Evaluation needs libraries that take seconds to import, and the other workers do not need them.
             from nextscale.jobs.tokenize.tokenizer.evaluate import evaluate
 
-            output, held_out = Output(self._task.output), len(self._held_out)
+            held_out = len(self._held_out)
             tokenizer = self._tokenizer if self._average is None else self._average.module
             assert isinstance(tokenizer, ImageTokenizer)
             tokenizer.code_use.zero_()
             tokenizer.eval()
             schedules = self._task.settings.levels[0].schedules()
-            figures = evaluate(tokenizer, self._pictures, self._held_out, schedules, output)
+            figures = evaluate(tokenizer, self._pictures, self._held_out, schedules, self._output)
             figures["parameters"] = sum(p.numel() for p in self._parameters)
             counts = Counts(
                 total=self._trained + held_out, kept=self._trained, rejected={"held_out": held_out}
             )
-            with storage.temporary_folder(output.uri) as folder:
-                tokenizer.save_pretrained(folder)
-                finish_training(output, folder, rows, counts, figures)
+            self._publish(tokenizer.save_pretrained, rows, counts, figures)
         self._world.barrier()
-
-
-def _update(optimizer: torch.optim.Optimizer, rate: float, most_norm: float = math.inf) -> float:
-    """Clip the gradient, run one optimizer step and free the gradient. Return its norm before clipping.
-
-    The step is skipped if the norm is above `most_norm` or not finite.
-    """
-    (group,) = optimizer.param_groups
-    group["lr"] = rate
-    norm = float(nn.utils.clip_grad_norm_(group["params"], GRADIENT_CLIP))
-    if is_sound(norm, most_norm):
-        optimizer.step()
-    optimizer.zero_grad(set_to_none=True)
-    return norm

@@ -7,10 +7,10 @@ its failures never end the training. Only rank 0 uses it, so it has no collectiv
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Iterator, Mapping
-from contextlib import contextmanager
+from collections.abc import Callable, Iterable, Mapping
 
 from nextscale.infra.outputs.manifest import digest
+from nextscale.jobs.common.training.process_group import log_failures
 from nextscale.jobs.train.held_out.by_document import DocumentLoss
 from nextscale.jobs.train.held_out.by_family import (
     FamilyLoss,
@@ -19,6 +19,8 @@ from nextscale.jobs.train.held_out.by_family import (
     publish_family_losses,
     read_family_losses,
 )
+
+_NOT_KEPT = "the held-out losses by family could not be kept"
 
 
 class HeldOutWatch:
@@ -39,7 +41,7 @@ class HeldOutWatch:
 
         `run` is this training's folder, or that of another training that was identical up to the step.
         """
-        with self._log_failures():
+        with log_failures(self._log, _NOT_KEPT):
             self._families = read_family_losses(run, step)
             if self._families and run.rstrip("/") != self._output.rstrip("/"):
                 for one in self._families.values():
@@ -58,7 +60,7 @@ class HeldOutWatch:
         for family, one in losses:
             if one.image_tokens + one.text_tokens:
                 by_family.setdefault(family, {})[one.document] = one
-        with self._log_failures():
+        with log_failures(self._log, _NOT_KEPT):
             for family, documents in sorted(by_family.items()):
                 latest = _measure(step, source, documents)
                 if math.isfinite(latest.loss):
@@ -78,14 +80,6 @@ class HeldOutWatch:
             name = known.best.source.find_name(self._output)
             better = f". The best model for {family} so far is {name}" if name else ""
             self._log(f"warning: {known.describe_rise(family)}{better}")
-
-    @contextmanager
-    def _log_failures(self) -> Iterator[None]:
-        """Log and suppress any exception, such as a full disk or a closed connection."""
-        try:
-            yield
-        except Exception as error:
-            self._log(f"the held-out losses by family could not be kept ({error}); training continues")
 
 
 def _measure(step: int, source: Source, documents: Mapping[str, DocumentLoss]) -> Measurement:

@@ -43,8 +43,8 @@ def factors_of(stored: StoredModel) -> list[Mapping[str, Tensor]]:
         UserError: no stage used LoRA.
     """
     from nextscale.jobs.common.models.stored import StoredTensors
-    from nextscale.jobs.common.training.checkpoints.manager import factors_at
     from nextscale.jobs.common.training.checkpoints.merged_lora import FACTORS
+    from nextscale.jobs.common.training.checkpoints.reading import factors_at
 
     found: list[Mapping[str, Tensor]] = []
     for one in stored.trainings():

@@ -24,6 +24,7 @@ from nextscale.jobs.common.models.exported import Exported, words_in
 from nextscale.jobs.common.models.resolve import exported_with
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.training.checkpoints.files import files_by_step, is_finished
+from nextscale.jobs.common.training.checkpoints.settings import BEST, steps_in
 from nextscale.jobs.common.training.reporting.progress import read_progress
 from nextscale.jobs.common.training.reporting.run_files import (
     export_folder,
@@ -37,7 +38,6 @@ from nextscale.jobs.generate.serve.settings import Trained
 from nextscale.jobs.ingest.sources.settings import Drawn, SceneTextsSource
 from nextscale.jobs.reinforce.settings import NAME as RL
 from nextscale.jobs.tokenize.diffusion.settings import Refiner
-from nextscale.jobs.train.settings import BEST, steps_in
 from nextscale.pipelines.compat.unrecorded_models import have_same_codes, likely_recipe, nearest_tokenizer
 from nextscale.pipelines.workspace.models.labels import Label, change_label, read_labels, run_of
 
@@ -193,9 +193,7 @@ class StoredModel:
         if not (steps := steps_in(step)):
             raise UserError(f"no step {step!r}", "--step", "Write a number, several (400+500), or best")
         if steps == (BEST,):
-            from nextscale.jobs.common.training.checkpoints.manager import (
-                best_step,  # This import loads torch.
-            )
+            from nextscale.jobs.common.training.checkpoints.reading import best_step
 
             steps = (best_step(self.place.folder),)
         return replace(self, step=steps)

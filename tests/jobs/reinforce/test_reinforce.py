@@ -16,8 +16,8 @@ from tests.waiting import wait_until
 from nextscale.infra.errors import UserError
 from nextscale.infra.outputs.manifest import Manifest, read_table
 from nextscale.jobs.common.models.load import load_transformer
-from nextscale.jobs.common.training.checkpoints.manager import continued_runs
-from nextscale.jobs.common.training.loop import SPIKE, largest_norm
+from nextscale.jobs.common.training.checkpoints.reading import continued_runs
+from nextscale.jobs.common.training.divergence import SPIKE, largest_norm
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.reinforce.rewards import TRIED, ServedJudge
 from nextscale.jobs.reinforce.settings import ServedReward

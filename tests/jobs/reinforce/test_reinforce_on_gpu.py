@@ -18,7 +18,7 @@ from nextscale.infra.outputs.manifest import read_table
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.common.training.loop import Task
-from nextscale.jobs.common.training.loss_scale import INITIAL_SCALE
+from nextscale.jobs.common.training.precision import INITIAL_SCALE
 from nextscale.jobs.reinforce.groups import count_groups_at_once, draw, draw_groups, order_of
 from nextscale.jobs.reinforce.policy import start_generator
 from nextscale.jobs.reinforce.prompts import Prompt

@@ -14,7 +14,8 @@ from documents import CONFIG, WIDE, image, make_model, text
 from torch.utils._python_dispatch import TorchDispatchMode
 from torch.utils._pytree import tree_leaves
 
-from nextscale.jobs.common.training.checkpoints.manager import Checkpoints, read_checkpoint
+from nextscale.jobs.common.training.checkpoints.manager import Checkpoints
+from nextscale.jobs.common.training.checkpoints.reading import read_checkpoint
 from nextscale.jobs.common.training.optimizers import engine as engines
 from nextscale.jobs.common.training.process_group import World
 from nextscale.model.transformer.sequence.layout import pack

@@ -19,7 +19,7 @@ from nextscale.jobs.common.formats.schemas import (
     to_row,
     with_metadata,
 )
-from nextscale.jobs.common.training.checkpoints.manager import best_step, finished_steps
+from nextscale.jobs.common.training.checkpoints.reading import best_step, finished_steps
 from nextscale.jobs.train.held_out.by_document import DocumentLoss
 from nextscale.jobs.train.held_out.by_family import Source, read_family_losses
 from nextscale.jobs.train.held_out.watch import HeldOutWatch

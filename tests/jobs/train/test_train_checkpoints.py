@@ -14,9 +14,10 @@ from botocore.exceptions import ConnectionClosedError
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.manifest import Output
-from nextscale.jobs.common.training.checkpoints import manager as checkpoints
+from nextscale.jobs.common.training.checkpoints import writing
 from nextscale.jobs.common.training.checkpoints.files import folder_of, read_receipt
-from nextscale.jobs.common.training.checkpoints.manager import Checkpoints, Saved, read_checkpoint
+from nextscale.jobs.common.training.checkpoints.manager import Checkpoints
+from nextscale.jobs.common.training.checkpoints.reading import Saved, read_checkpoint
 from nextscale.jobs.common.training.checkpoints.tensor_shards import TensorShard
 from nextscale.jobs.common.training.process_group import World, alone
 
@@ -216,7 +217,7 @@ def test_whatever_fails_costs_the_checkpoint_and_not_the_run(
 
 def test_a_full_disk_does_not_stay_full(full_disk: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Other work needs it, too."""
-    monkeypatch.setattr(checkpoints, "_FILE_BYTES", 1)  # a file for each tensor
+    monkeypatch.setattr(writing, "_FILE_BYTES", 1)  # a file for each tensor
     output, said = str(full_disk / "run"), []
     with alone(lambda *_: None, said.append) as world, Checkpoints(output, world, str) as saving:
         for step, size in ((2, 50_000), (4, 130_000)):

@@ -15,16 +15,17 @@ from tests.jobs.train.test_train_precision import DOCUMENTS, PHOTOS, attended, h
 from tests.model.pretend_gpu import CUDA, pretend_gpu
 
 from nextscale.infra.outputs.manifest import read_table
-from nextscale.jobs.common.training import loss_scale
-from nextscale.jobs.common.training.checkpoints.manager import best_step, read_checkpoint
+from nextscale.jobs.common.training import precision as loss_scale
+from nextscale.jobs.common.training.checkpoints.reading import best_step, read_checkpoint
 from nextscale.jobs.common.training.loop import task_of
-from nextscale.jobs.common.training.loss_scale import INITIAL_SCALE, LossScale, read_loss_scale
 from nextscale.jobs.common.training.optimizers.deepspeed_setup import import_deepspeed
 from nextscale.jobs.common.training.optimizers.engine import start_engine
+from nextscale.jobs.common.training.precision import INITIAL_SCALE, LossScale, read_loss_scale
 from nextscale.jobs.common.training.process_group import ALONE, World
 from nextscale.jobs.common.training.reporting.publish import METRICS, to_rows
 from nextscale.jobs.train import run
 from nextscale.jobs.train.start import export
+from nextscale.jobs.train.trainer import StageTrainer
 from nextscale.model.transformer.loss import OutputHead, weighted_loss
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.sequence.layout import pack
@@ -95,7 +96,7 @@ class Training:
             if done == kill_at:
                 raise KilledError
 
-        def note_step(trainer, step, *others, do_step=run._Trainer.step):
+        def note_step(trainer, step, *others, do_step=StageTrainer.step):
             self.step = step + 1
             return do_step(trainer, step, *others)
 
@@ -104,8 +105,10 @@ class Training:
             pytest.MonkeyPatch.context() as patch,
             torch.nn.modules.module.register_module_forward_hook(self._plant),
         ):
-            patch.setattr(run._Trainer, "step", note_step)
-            patch.setattr(run, "load_ahead", lambda load, items, _: (load(one) for one in items))
+            patch.setattr(StageTrainer, "step", note_step)
+            patch.setattr(
+                "nextscale.jobs.train.trainer.load_ahead", lambda load, items, _: (load(one) for one in items)
+            )
             return run.train(World(0, 1, CUDA, tell, self.lines.append), task_of(self.spec))
 
     def _plant(self, module, _inputs, result):

@@ -18,11 +18,11 @@ from nextscale.jobs.common.training import precision
 from nextscale.jobs.common.training.launching.workers import place_workers
 from nextscale.jobs.common.training.loop import task_of
 from nextscale.jobs.common.training.optimizers.engine import zero_config
+from nextscale.jobs.common.training.precision import how_to_compute
 from nextscale.jobs.common.training.process_group import ALONE, World
 from nextscale.jobs.common.training.reporting.publish import METRICS
 from nextscale.jobs.train import run
 from nextscale.jobs.train.loader import PackLoader, PackOrder, Slot
-from nextscale.jobs.train.run import how_to_compute
 from nextscale.jobs.train.settings import HOW_IT_RUNS, Stage
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.model import NextScaleTransformer
@@ -98,7 +98,7 @@ def test_layers_are_compiled_on_gpus_alone(
     def start_engine(model: NextScaleTransformer, *others: Any, **_: Any) -> None:
         raise InterruptedError(model.model.pieces is not None, others[-1])
 
-    monkeypatch.setattr(run, "start_engine", start_engine)
+    monkeypatch.setattr("nextscale.jobs.train.trainer.start_engine", start_engine)
     with pytest.raises(InterruptedError) as found:
         run.train(World(0, 1, torch.device(device), print), task_of(make_spec("run", offload_optimizer=True)))
     assert found.value.args == (device == "cuda", True)
@@ -135,7 +135,7 @@ def test_a_step_of_photos_seldom_waits_for_the_gpu_and_has_the_losses_of_a_cpu(
     model = read_recipe(str(SHIPPED / "photos.yaml"), [sizes, "model.passes=16"]).model
     settings = {"optimizer": "muon", "steps": 4, "checkpoint_every": 4, "packs_per_step": packs}
     specs, waits = [make_spec(name, model=model, **settings) for name in ("cpu", "gpu")], []
-    monkeypatch.setattr(run, "spare_cores", lambda: 0)
+    monkeypatch.setattr("nextscale.jobs.train.trainer.spare_cores", lambda: 0)
     monkeypatch.setattr(precision, "PADDED_TO", 64)
     assert run.train(ALONE, task_of(specs[0])) is None
     with pretend_gpu(capability=capability) as gpu:

@@ -17,7 +17,7 @@ from nextscale.jobs.common.formats.sequences import to_parts
 from nextscale.jobs.common.formats.token_readers import PackReader
 from nextscale.jobs.common.models.load import load_transformer
 from nextscale.jobs.common.models.settings import Model
-from nextscale.jobs.common.training.checkpoints.manager import read_checkpoint
+from nextscale.jobs.common.training.checkpoints.reading import read_checkpoint
 from nextscale.jobs.common.training.loop import task_of
 from nextscale.jobs.common.training.process_group import alone
 from nextscale.jobs.common.training.reporting.publish import METRICS, UNIT

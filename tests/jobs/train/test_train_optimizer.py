@@ -11,7 +11,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.outputs.manifest import read_table
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.models.settings import Model
-from nextscale.jobs.common.training.checkpoints.manager import read_checkpoint
+from nextscale.jobs.common.training.checkpoints.reading import read_checkpoint
 from nextscale.jobs.train.run import run
 from nextscale.jobs.train.start import start_stage
 

@@ -16,8 +16,8 @@ from torch.utils._python_dispatch import TorchDispatchMode
 from nextscale.jobs.common.media.tensors import mixed_precision
 from nextscale.jobs.common.training.loop import learning_rate
 from nextscale.jobs.common.training.optimizers.engine import start_engine
+from nextscale.jobs.common.training.precision import how_to_compute
 from nextscale.jobs.common.training.process_group import ALONE
-from nextscale.jobs.train.run import how_to_compute
 from nextscale.model.transformer import model as transformer
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.sequence.layout import ImagePart, TextPart, pack

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import shutil
+import subprocess
 import sys
 import time
 from collections.abc import Iterator
@@ -70,6 +71,17 @@ def reaches(output: str, step: int) -> Standing:
         return found if found and found.step == step else None
 
     return wait_until(read_at_step, f"the progress file to show step {step}")
+
+
+def test_the_progress_names_the_commit_of_the_checkout(output: str) -> None:
+    found = subprocess.run(
+        ["git", "rev-parse", "HEAD"], cwd=Path(__file__).parent, capture_output=True, text=True
+    )
+    if found.returncode:
+        pytest.skip("needs a git checkout")
+    with shown_progress(output) as show:
+        show(1, 10)
+    assert read_progress(output).commit.startswith(found.stdout[:12])
 
 
 def test_a_killed_training_is_dead_at_once_and_stands_at_its_last_whole_checkpoint(output: str) -> None:

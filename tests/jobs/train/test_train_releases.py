@@ -29,9 +29,10 @@ from nextscale.jobs.common.formats.schemas import (
     with_metadata,
 )
 from nextscale.jobs.common.models.load import load_transformer, require_match
-from nextscale.jobs.common.training.checkpoints.manager import Checkpoints, finished_steps, read_checkpoint
+from nextscale.jobs.common.training.checkpoints.manager import Checkpoints
+from nextscale.jobs.common.training.checkpoints.reading import finished_steps, read_checkpoint
 from nextscale.jobs.common.training.loop import shared_checkpoints, sharing_task, task_of
-from nextscale.jobs.common.training.optimizers.state import moments
+from nextscale.jobs.common.training.plain_trainer import moments
 from nextscale.jobs.common.training.process_group import ALONE
 from nextscale.jobs.common.training.reporting.progress import read_standing, shown_progress
 from nextscale.jobs.common.training.reporting.publish import publish_folder

@@ -13,8 +13,8 @@ from nextscale.infra.hardware.out_of_memory import OutOfMemoryError
 from nextscale.infra.job import Resources
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.training.launching import workers as harness
-from nextscale.jobs.common.training.launching.out_of_memory import Shortage, for_batches, for_stage
-from nextscale.jobs.train.run import run
+from nextscale.jobs.common.training.launching.out_of_memory import Shortage, for_batches
+from nextscale.jobs.train.run import for_stage, run
 from nextscale.jobs.train.settings import HOW_IT_RUNS, Stage
 
 

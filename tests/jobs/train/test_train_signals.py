@@ -13,7 +13,7 @@ from tests.jobs.train.test_train_watched import At
 from tests.waiting import JOB_DEADLINE_SECONDS, child_process, wait_for_line
 
 from nextscale.infra.errors import StoppedError
-from nextscale.jobs.common.training.checkpoints.manager import finished_steps
+from nextscale.jobs.common.training.checkpoints.reading import finished_steps
 from nextscale.jobs.common.training.launching.stopping import ask_to_stop
 from nextscale.jobs.train.run import run
 

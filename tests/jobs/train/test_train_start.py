@@ -17,7 +17,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec
 from nextscale.jobs.common.models.load import load_transformer
-from nextscale.jobs.common.training.checkpoints.manager import read_checkpoint, read_checkpoints
+from nextscale.jobs.common.training.checkpoints.reading import read_checkpoint, read_checkpoints
 from nextscale.jobs.common.training.loop import task_of
 from nextscale.jobs.common.training.process_group import ALONE, alone
 from nextscale.jobs.train.run import train

@@ -13,14 +13,15 @@ from tests.waiting import wait_until
 
 from nextscale.infra.errors import StoppedError
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.common.training.checkpoints.manager import finished_steps
+from nextscale.jobs.common.training.checkpoints.reading import finished_steps
 from nextscale.jobs.common.training.divergence import LossCeiling
 from nextscale.jobs.common.training.launching.stopping import ask_to_stop
 from nextscale.jobs.common.training.reporting.progress import read_progress
 from nextscale.jobs.common.training.reporting.run_files import sampled_steps
 from nextscale.jobs.pack.settings import Packing
-from nextscale.jobs.train.run import learning_rate_of, run
+from nextscale.jobs.train.run import run
 from nextscale.jobs.train.settings import Stage
+from nextscale.jobs.train.trainer import learning_rate_of
 
 
 class At(SilentReporter):

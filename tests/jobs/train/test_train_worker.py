@@ -17,8 +17,8 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.manifest import Output, read_table
 from nextscale.jobs.common.formats.sequences import to_parts
 from nextscale.jobs.common.formats.token_readers import PackReader
-from nextscale.jobs.common.training import loop
-from nextscale.jobs.common.training.checkpoints.manager import read_checkpoint
+from nextscale.jobs.common.training import divergence
+from nextscale.jobs.common.training.checkpoints.reading import read_checkpoint
 from nextscale.jobs.common.training.loop import task_of
 from nextscale.jobs.common.training.process_group import alone
 from nextscale.jobs.common.training.reporting.publish import UNIT
@@ -116,8 +116,8 @@ def test_metrics_name_text_and_every_scale(make_spec: Any) -> None:
 def test_steps_with_an_unusual_gradient_change_nothing_also_after_a_kill(
     make_spec: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(loop, "USUAL_STEPS", 12)
-    monkeypatch.setattr(loop, "SPIKE", 1.0)  # every gradient above the median
+    monkeypatch.setattr(divergence, "USUAL_STEPS", 12)
+    monkeypatch.setattr(divergence, "SPIKE", 1.0)  # every gradient above the median
     whole, killed = make_spec("whole", steps=9), make_spec("killed", steps=9)
     run_to(whole)
     skipped = read_table(f"{whole.output}/data/metrics.parquet")["skipped"].to_pylist()
@@ -131,8 +131,8 @@ def test_steps_with_an_unusual_gradient_change_nothing_also_after_a_kill(
 
 @pytest.mark.integration
 def test_too_many_unusual_gradients_end_the_run(make_spec: Any, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(loop, "USUAL_STEPS", 12)
-    monkeypatch.setattr(loop, "SPIKE", 1e-9)
+    monkeypatch.setattr(divergence, "USUAL_STEPS", 12)
+    monkeypatch.setattr(divergence, "SPIKE", 1e-9)
     problem = run_to(make_spec("run", steps=20, changes={5: Change(learning_rate=4e-4)}))
     assert isinstance(problem, UserError)
     assert "far too large at 11 of the last 12 steps at step 13, packs " in str(problem)

@@ -13,7 +13,7 @@ from tests.terminal import run_on_terminal
 from tests.waiting import JOB_DEADLINE_SECONDS, wait_until
 
 import nextscale as api
-from nextscale.jobs.common.training.checkpoints.manager import finished_steps
+from nextscale.jobs.common.training.checkpoints.reading import finished_steps
 from nextscale.jobs.common.training.launching.stopping import ask_to_stop
 from nextscale.jobs.common.training.reporting.progress import running_trainings
 from nextscale.pipelines.workspace.home import resume

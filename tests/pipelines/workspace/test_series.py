@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from nextscale.jobs.common.training.reporting.progress import read_progress, shown_progress
 from nextscale.jobs.common.training.reporting.publish import to_table
 from nextscale.jobs.common.training.reporting.run_files import METRICS
-from nextscale.jobs.train.modality_losses import by_modality
+from nextscale.jobs.train.step_metrics import by_modality
 from nextscale.pipelines.workspace.models.series import Series, count_seconds, count_tokens, read_series
 
 

@@ -8,8 +8,6 @@ from dataclasses import dataclass
 from typing import Literal
 
 from nextscale.infra.hardware.out_of_memory import OutOfMemoryError
-from nextscale.jobs.common.training.optimizers.settings import OPTIMIZERS
-from nextscale.jobs.train.settings import Stage
 
 _GPU_ERROR = re.compile(r"CUDA|HIP|CUBLAS|CUDNN|NCCL")
 _RESUMES = "and run again: it continues from the last checkpoint"
@@ -51,29 +49,6 @@ def more_memory(shortage: Shortage) -> str:
     return f"Use {'GPUs' if shortage.of == 'gpu' else 'machines'} with more memory, {_RESUMES}"
 
 
-def for_stage(name: str, stage: Stage, shortage: Shortage) -> str:
-    """Return advice on which setting of a transformer stage to change after it ran out of memory.
-
-    The advice names the cheapest memory-saving change that the stage has not made yet.
-    """
-    section, optimizer = f"stages.{name}", OPTIMIZERS[stage.optimizer]
-    if shortage.of == "host":
-        return (
-            _advise_setting(section, "offload_optimizer", "false")
-            if stage.offload_optimizer
-            else more_memory(shortage)
-        )
-    if not stage.gradient_checkpointing:
-        return _advise_setting(section, "gradient_checkpointing", "true")
-    if shortage.of == "cpu" and shortage.workers > 1:  # the workers may all share one machine's RAM
-        return _advise_setting(section, "workers", shortage.workers // 2)
-    if shortage.of == "gpu" and shortage.workers > 1 and stage.zero_stage < 3 <= optimizer.max_zero_stage:
-        return _advise_setting(section, "zero_stage", 3)
-    if shortage.of == "gpu" and optimizer.can_offload and not stage.offload_optimizer:
-        return _advise_setting(section, "offload_optimizer", "true")
-    return _advise_restart(f"{section}.packing.max_tokens", shortage)
-
-
 def for_batches(section: str, key: str, at_once: int, checkpointing: bool, shortage: Shortage) -> str:
     """Return the out-of-memory advice for a training that splits its batch into micro-batches.
 
@@ -83,20 +58,22 @@ def for_batches(section: str, key: str, at_once: int, checkpointing: bool, short
     if shortage.of == "host":
         return more_memory(shortage)
     if at_once > 1:
-        return _advise_setting(section, key, at_once // 2)
+        return advise_setting(section, key, at_once // 2)
     return (
-        more_memory(shortage) if checkpointing else _advise_setting(section, "gradient_checkpointing", "true")
+        more_memory(shortage) if checkpointing else advise_setting(section, "gradient_checkpointing", "true")
     )
 
 
 def for_whole_batch(setting: str, shortage: Shortage) -> str:
     """Return the out-of-memory advice for a training that cannot split its batch, whose size is `setting`."""
-    return more_memory(shortage) if shortage.of == "host" else _advise_restart(setting, shortage)
+    return more_memory(shortage) if shortage.of == "host" else advise_restart(setting, shortage)
 
 
-def _advise_setting(section: str, key: str, value: str | int) -> str:
+def advise_setting(section: str, key: str, value: str | int) -> str:
+    """Return the advice to change a setting that does not affect the weights."""
     return f"Set `{section}.{key}: {value}`, {_RESUMES}"
 
 
-def _advise_restart(setting: str, shortage: Shortage) -> str:
+def advise_restart(setting: str, shortage: Shortage) -> str:
+    """Return the advice for a setting whose change would start the training over."""
     return f"{more_memory(shortage)}. Or lower `{setting}`, which restarts training"

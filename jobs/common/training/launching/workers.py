@@ -224,7 +224,9 @@ def _run_on_ray(loop: Loop[T], task: T, team: Team, output: str, here: World) ->
         name="ray-train",
         storage_path=place,
         storage_filesystem=PyFileSystem(FSSpecHandler(filesystem)),
-        # Ray Train would restart the same number of workers, and wait for them as long as a node is lost.
+        # The restarts of Ray Train 2.60 would repeat an error that they cannot cure, such as out-of-memory.
+        # They also count the failures of the whole run, whatever its progress. Its elastic scaling would
+        # resize between checkpoints, and so lose steps. The loop below therefore restarts the workers.
         failure_config=FailureConfig(max_failures=0, max_preemption_failures=0, controller_failure_limit=0),
     )
     relay, failures, log = _Relay(queue, here), 0, here.log

@@ -8,7 +8,6 @@ import warnings
 from collections.abc import Collection, Iterator
 from contextlib import contextmanager
 from typing import Any
-from unittest.mock import patch
 
 import torch
 from torch import nn
@@ -48,16 +47,17 @@ def initialize(model: nn.Module, optimizer: torch.optim.Optimizer, config: dict[
     import deepspeed
     from deepspeed.runtime.engine import ZERO_OPTIMIZATION
 
+    # DeepSpeed 0.19 has no setting for this choice, and `deepspeed.initialize` accepts no subclass.
     class Engine(deepspeed.DeepSpeedEngine):  # type: ignore[misc]
         def _do_optimizer_sanity_check(self, basic_optimizer: Any) -> Any:
             chosen = super()._do_optimizer_sanity_check(basic_optimizer)
             return ZERO_OPTIMIZATION if self.zero_overlap_comm() else chosen
 
+    backend = deepspeed.get_accelerator().communication_backend_name()
+    deepspeed.init_distributed(backend, dist_init_required=False)
     # DeepSpeed imports its own Muon here, which is never used. Its decorators would load torch's compiler.
-    with patch.object(deepspeed, "DeepSpeedEngine", Engine), _disable_compiler():
-        return deepspeed.initialize(
-            model=model, optimizer=optimizer, config=config, dist_init_required=False
-        )[0]
+    with _disable_compiler():
+        return Engine(None, model, optimizer, config=config, config_class=deepspeed.DeepSpeedConfig(config))
 
 
 @contextmanager

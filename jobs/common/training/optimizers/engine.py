@@ -3,7 +3,7 @@
 Ranks hold different numbers of tokens, so the loss is normalised by the total token weight over all ranks.
 The gradients then equal those of a single process with all the data. The optimizer works on fp32 weights. To
 compute in bf16 or fp16, DeepSpeed keeps a copy of the weights in that dtype, and plain PyTorch uses autocast.
-In fp16, both scale the loss as `loss_scale.py` describes.
+In fp16, both scale the loss as `precision.py` describes.
 """
 
 from __future__ import annotations
@@ -22,15 +22,7 @@ from torch.nn import functional
 
 from nextscale.jobs.common.media.tensors import mixed_precision
 from nextscale.jobs.common.training.checkpoints.tensor_shards import NamedTensor, TensorShard
-from nextscale.jobs.common.training.loop import is_sound
-from nextscale.jobs.common.training.loss_scale import (
-    GROWTH_INTERVAL,
-    INITIAL_SCALE,
-    MIN_SCALE,
-    SCALE_STATE,
-    LossScale,
-    read_loss_scale,
-)
+from nextscale.jobs.common.training.divergence import is_sound
 from nextscale.jobs.common.training.optimizers.batch_threads import BatchThreads
 from nextscale.jobs.common.training.optimizers.deepspeed_setup import (
     MOST_IN_BUCKET,
@@ -49,6 +41,14 @@ from nextscale.jobs.common.training.optimizers.groups import (
 )
 from nextscale.jobs.common.training.optimizers.settings import ADAMW, OPTIMIZERS
 from nextscale.jobs.common.training.optimizers.sharded_muon import MATRICES
+from nextscale.jobs.common.training.precision import (
+    GROWTH_INTERVAL,
+    INITIAL_SCALE,
+    MIN_SCALE,
+    SCALE_STATE,
+    LossScale,
+    read_loss_scale,
+)
 from nextscale.jobs.common.training.process_group import World
 from nextscale.model.meta_init import allocate
 from nextscale.model.transformer.loading.checkpoint import save_model
@@ -67,7 +67,7 @@ Loss = Callable[[NextScaleTransformer, Any], Any]
 class Engine(Protocol):
     """A transformer with its optimizer, which runs training steps and saves and restores their state.
 
-    Batches are packs, unless the engine was started with a custom loss.
+    Batches are of the type `PackedBatch`, unless the engine was started with a custom loss.
     """
 
     loss_scale: LossScale | None
@@ -150,7 +150,7 @@ def start_engine(
         dtype: the dtype to compute in: fp32, bf16 or fp16. All processes must pass the same.
         new_rate: the learning rate of the weights added for images, relative to that of the other weights.
         offload: whether DeepSpeed keeps and updates the fp32 weights and optimizer state in CPU memory.
-        loss: the function to minimise, given the model and a batch. None uses the standard loss on packs.
+        loss: the function to minimise, given the model and a batch. None uses the model's own loss.
         decay_embeddings: whether `weight_decay` also applies to embeddings.
         embedding_rate: the learning rate of the text embeddings, relative to that of the other weights.
         muon: the earlier way to pass `optimizer="sharded_muon"`.

@@ -26,8 +26,6 @@ Row = dict[str, float]
 UNIT = "training"
 """The name of a training's only work unit, and thus of its receipt."""
 
-OF_FAMILY = "loss/family/"
-"""The prefix of the metrics that hold the loss on one family's documents. The family's name follows it."""
 
 REWARD = "reward/"
 """The prefix of the metrics that hold a reward's mean over a step's images. The reward's name follows it."""
@@ -49,7 +47,7 @@ def to_rows(table: pa.Table) -> list[Row]:
 
 
 def loss_names(names: Iterable[str]) -> list[str]:
-    """Return the metric names that are losses, ordered as: overall, text, each scale, then each family."""
+    """Return the metric names that are losses, with the overall loss first and grouped losses last."""
     losses = [name for name in names if name.startswith("loss")]
     return sorted(losses, key=lambda name: (name.count("/"), "scale" in name, len(name), name))
 
@@ -86,17 +84,17 @@ def is_trained(output: Output) -> bool:
 def commit_training(spec: JobSpec[Any], report: Reporter, title: str, unit: str, **figures: Any) -> Manifest:
     """Chart the losses of a finished training, and write its manifest.
 
-    `title` and `unit` label the charts. The manifest's metadata holds `figures`, the receipt's metadata, the
-    number of steps, and the mean of each loss at the start and at the end.
+    `title` and `unit` label the charts. Metrics named `loss/<group>/<name>` get a chart for each group. The
+    manifest's metadata holds `figures`, the receipt's metadata, the steps, and the first and last losses.
     """
     output = Output(spec.output)
     receipt = output.receipts()[UNIT]
     metrics = read_table(storage.join(spec.output, METRICS))
     losses = loss_names(metrics.column_names)
-    families = [name for name in losses if name.startswith(OF_FAMILY)]
-    charts = {"loss": [name for name in losses if name not in families]}
-    if len(families) > 1:
-        charts["loss_by_family"] = families
+    charts = {"loss": [name for name in losses if name.count("/") < 2]}
+    for group in sorted({name.split("/")[1] for name in losses if name.count("/") > 1}):
+        if len(names := [name for name in losses if name.startswith(f"loss/{group}/")]) > 1:
+            charts[f"loss_by_{group}"] = names
     if rewards := [name for name in metrics.column_names if name.startswith(REWARD)]:
         charts = {"rewards": rewards}  # the policy loss stays near 0, however well the model learns
     steps = metrics["step"].to_pylist()
