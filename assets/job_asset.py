@@ -34,6 +34,14 @@ _FILTER = ("t2i/selected", "t2i/captioned")
 Stages with `scores` settings get that check too.
 """
 
+_CODE_PARTS = {
+    "nextscale.jobs.train.run:run": "transformer",
+    "nextscale.jobs.reinforce.run:run": "grpo",
+    "nextscale.jobs.tokenize.tokenizer.train:run": "tokenizer",
+    "nextscale.jobs.tokenize.semantic.train:run": "semantic",
+    "nextscale.jobs.tokenize.diffusion.train:run": "diffusion",
+}
+
 
 @dataclass(frozen=True)
 class JobAsset:
@@ -119,6 +127,16 @@ class JobAsset:
         """The job's earlier version numbers, from the newest down to "1"."""
         return tuple(str(number) for number in range(int(self.version) - 1, 0, -1))
 
+    @property
+    def code_part(self) -> str | None:
+        """The key in `code_revisions` for the model that the asset trains, or None if it trains none."""
+        return None if self.is_import else _CODE_PARTS.get(self.job)
+
+    def get_code_revision(self, recipe: Recipe) -> str:
+        """Return the user's label for the code that the asset trains with, or "" if there is none."""
+        label = getattr(recipe.code_revisions, self.code_part) if self.code_part else None
+        return "" if label is None else str(label)
+
     def is_costly(self, recipe: Recipe, partition: str | None) -> bool:
         """Return whether rebuilding an output requires a training, or requests to a vision-language model."""
         return self.is_training or _asks_a_model(self.settings(recipe, partition))
@@ -130,7 +148,8 @@ class JobAsset:
     def compared_settings(self, recipe: Recipe, partition: str | None) -> dict[str, Any]:
         """Return the settings that go into an output's fingerprint, including the seed, as JSON values."""
         settings = as_compared(self.settings(recipe, partition), dict(self.thresholds) or None)
-        return settings | {"seed": self.seed(recipe)}
+        revision = self.get_code_revision(recipe)
+        return settings | {"seed": self.seed(recipe)} | ({"code_revision": revision} if revision else {})
 
     def fingerprint(self, recipe: Recipe, partition: str | None, input_hashes: dict[str, list[str]]) -> str:
         """Return an output's cache key: a hash of the asset key, version, settings and input hashes."""
@@ -146,7 +165,8 @@ class JobAsset:
         settings = [as_compared(self.settings(recipe, key)) for key in keys or [None]]
         if self.corrects_drops and not with_corrections:
             settings = [one | {"corrections": None} for one in settings]
-        return digest({"version": self.version, "seed": self.seed(recipe), "settings": settings})[:16]
+        version = self.version + self.get_code_revision(recipe)
+        return digest({"version": version, "seed": self.seed(recipe), "settings": settings})[:16]
 
     def folder(self, home: str, partition: str | None, name: str) -> str:
         """Return the path of the output folder for a partition and the fingerprint `name`."""

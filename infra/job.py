@@ -63,6 +63,8 @@ class JobSpec(BaseModel, Generic[S]):
     """The version of the job's code."""
     earlier_versions: tuple[str, ...] = ()
     """The earlier versions of the job's code whose checkpoints a training may resume from."""
+    code_revision: str = Field(default="", exclude_if=lambda label: not label)
+    """The user's label for edited code. A training shares no checkpoint with a training of another label."""
     seed: int = 0
     inputs: dict[str, list[str]] = {}
     output: str

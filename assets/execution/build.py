@@ -57,6 +57,7 @@ from nextscale.assets.home.dagster_records import TRIAL_TAG, InstanceRecords
 from nextscale.assets.home.earlier_outputs import earlier_outputs
 from nextscale.assets.home.forgotten_images import update_signatures
 from nextscale.assets.home.history.causes import why_outdated
+from nextscale.assets.home.history.code_edits import describe_code_edits
 from nextscale.assets.home.history.origins import find_origin, record, remember
 from nextscale.assets.home.history.repeats import refuse_repeat
 from nextscale.assets.home.history.resumed import find_inherited_inputs
@@ -215,6 +216,7 @@ def spec_of(place: Place, project: Project) -> JobSpec[Any]:
         fingerprint=place.fingerprint,
         version=place.version,
         earlier_versions=() if asset.key in project.rebuild else asset.earlier_versions,
+        code_revision=asset.get_code_revision(recipe),
         seed=asset.seed(recipe),
         inputs=place.inputs,
         output=place.folder,
@@ -257,6 +259,7 @@ def _materialize(
             verdicts = run_checks(place, manifest, project)
     if not (reused or uses_cluster(project)):
         store_measurement(place, project, manifest, meter, time.monotonic() - start)
+    _warn_of_code_edits(project, place, context, has_just_trained=not reused)
     timing = {} if reused else {SECONDS: round(time.monotonic() - start, 2)}
     metadata = {REUSED: reused, **timing, **_describe_provenance(asset, place, project)}
     is_trial = asset.key in project.trial_assets
@@ -374,6 +377,13 @@ def _list_resources_of_run(project: Project, context: dg.AssetExecutionContext) 
     yield from (one.resources for one in job_assets(project.recipe) if project.namespace.key(one.key) in keys)
 
 
+def _warn_of_code_edits(
+    project: Project, place: Place, context: dg.AssetExecutionContext, has_just_trained: bool
+) -> None:
+    if warning := describe_code_edits(project, place, has_just_trained=has_just_trained):
+        context.log.warning(warning)
+
+
 def _warn_once(context: dg.AssetExecutionContext, line: str) -> None:
     if context.run.run_id not in _WARNED_RUNS:
         _WARNED_RUNS.add(context.run.run_id)
@@ -418,7 +428,7 @@ def _prepare_job(
     """Return the name of the job to launch and its complete spec.
 
     This also writes to the home: it pins the job's models, archives its plug-ins, and records the output's
-    origin.
+    origin and code.
     """
     asset = place.asset
     settings = asset.settings(project.recipe, place.partition)
@@ -434,6 +444,7 @@ def _prepare_job(
     add_missing_contents(project.home, asset.key, place.partition)
     add_missing_outlines(project.home, asset.key)
     record(project, place, models)
+    _warn_of_code_edits(project, place, context, has_just_trained=False)
     if asset.partitioning.startswith("drop") and len(project.find_listings(asset.family)) > 1:
         weights = [some for key, some in place.upstream.items() if key.startswith("tokenizer/")]
         stage = digest([project.home, asset.key, asset.code_version(project.recipe), models, weights])[:16]

@@ -129,8 +129,9 @@ class Locator:
         self._chains: dict[str, list[tuple[Place | None, list[str]]]] = {}
         self._recalled: dict[str, int] = {}
         self._asked: set[tuple[str, str | None]] = set()
+        revised = {key for key, asset in self._assets.items() if asset.get_code_revision(project.recipe)}
         self._adopted = adopt_legacy_outputs(
-            project.old_home, project.recipe, self._assets, drops, project.rebuild, self._listing
+            project.old_home, project.recipe, self._assets, drops, project.rebuild | revised, self._listing
         )
 
     def place(self, key: str, partition: str | None = None) -> Place:

@@ -40,6 +40,7 @@ from nextscale.jobs.common.fingerprints.shipped_models import find_shipped
 from nextscale.jobs.common.models.card_settings import Card
 from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.common.recipe.added_stages import adapt_packing_defaults, check_added_stages
+from nextscale.jobs.common.recipe.code_revisions import CodeRevisions
 from nextscale.jobs.common.recipe.fit_section import FitSection
 from nextscale.jobs.common.recipe.formats import DEFAULT_FORMAT, upgrade
 from nextscale.jobs.common.recipe.formats import FORMAT as FORMAT
@@ -149,6 +150,10 @@ class Recipe(Section):
     the dotted keys of `--set`: `{two_heads: {model.separate_heads: true}}`. Each variant runs with all
     `seeds`. See docs/reference/evaluation.md.
     """
+    code_revisions: CodeRevisions = Field(
+        default=CodeRevisions(), exclude_if=lambda one: one == CodeRevisions()
+    )
+    """Labels that train a model again after you have edited its code."""
     launcher: Literal["in_process", "ray_jobs"] = "in_process"
     """The launcher for jobs: this process with a local Ray instance, or a cluster's Ray Jobs API."""
     ray_address: str = "http://127.0.0.1:8265"

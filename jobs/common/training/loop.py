@@ -77,6 +77,7 @@ def sharing_task(spec: JobSpec[S], settings: dict[str, Any]) -> Task[S]:
         settings: the settings that determine the weights, without the learning rate schedule.
     """
     shaping = {"seed": spec.seed, "settings": settings, "inputs": input_hashes(spec.inputs)}
+    shaping |= {"code_revision": spec.code_revision} if spec.code_revision else {}
     origin, *earlier = (digest(shaping | {"version": v}) for v in (spec.version, *spec.earlier_versions))
     return replace(task_of(spec, origin), earlier_origins=tuple(earlier))
 
