@@ -1,6 +1,6 @@
 """Define the record of a training's loss on prose, and the limits that protect a language model.
 
-`prose_loss.py` measures the loss. This module does not import torch, so that checks can read the record.
+`prose.py` measures the loss. This module does not import torch, so that checks can read the record.
 """
 
 from __future__ import annotations
