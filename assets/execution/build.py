@@ -57,7 +57,7 @@ from nextscale.assets.home.dagster_records import TRIAL_TAG, InstanceRecords
 from nextscale.assets.home.earlier_outputs import earlier_outputs
 from nextscale.assets.home.forgotten_images import update_signatures
 from nextscale.assets.home.history.causes import why_outdated
-from nextscale.assets.home.history.code_edits import describe_code_edits
+from nextscale.assets.home.history.code_edits import record_and_check_code
 from nextscale.assets.home.history.origins import find_origin, record, remember
 from nextscale.assets.home.history.repeats import refuse_repeat
 from nextscale.assets.home.history.resumed import find_inherited_inputs
@@ -380,7 +380,7 @@ def _list_resources_of_run(project: Project, context: dg.AssetExecutionContext) 
 def _warn_of_code_edits(
     project: Project, place: Place, context: dg.AssetExecutionContext, has_just_trained: bool
 ) -> None:
-    if warning := describe_code_edits(project, place, has_just_trained=has_just_trained):
+    if warning := record_and_check_code(project, place, has_just_trained=has_just_trained):
         context.log.warning(warning)
 
 

@@ -4,9 +4,10 @@
 
 - the initial model: `start.py` and `base_model.py`
 - the data: `loader.py` and `pack_shuffle.py`; `readings.py` derives the stage's length from its data
+- the loss and the update: `NextScaleTransformer.pack_loss`, which the shared `Engine` calls
 - the metrics of a step: `step_metrics.py`
 - what watches the training: `held_out/` and `sample_schedule.py`
 
-A *stage* is a training phase, such as pretraining or SFT. A *pack* is a packed sequence of documents, and
-forms one micro-batch. A *base* is a nextscale model from outside the recipe that a stage starts from.
+A *stage* is a training phase, such as pretraining or SFT. A *pack* is a sequence of several documents. A
+*base* is a nextscale model from outside the recipe that a stage starts from.
 """

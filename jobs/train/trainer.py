@@ -88,7 +88,7 @@ class StageTrainer:
         # The model starts from an earlier stage, a base model, a language model or random weights.
         start = first_checkpoint(task, world)
         self.model, self._sizes = _build_model(task, start, world)
-        self._first = start if start and _has_optimizer_state(start, self.model) else None
+        self._start = start if start and _has_optimizer_state(start, self.model) else None
 
         # The data of a step depends only on the seed and the step number.
         self._order, self._loader = _open_packs(task, world, self.model)
@@ -115,6 +115,7 @@ class StageTrainer:
         # At a learning rate of 0, a negative limit skips every update. A zero update would turn -0 into 0.
         limit = most_norm if stage.learning_rate else -1.0
         scale = {SCALE_METRIC: self._engine.loss_scale.scale} if self._engine.loss_scale else {}
+        # The engine computes the model's `pack_loss` of each batch, and then updates the weights.
         reports, norm = self._engine.update(packed, total_weight, rate, limit)
         row = {"step": step + 1, "weight": total_weight, "learning_rate": rate, "gradient_norm": norm} | scale
         row |= average_losses(self._world, data, reports, self.model.config.max_scales)
@@ -122,7 +123,9 @@ class StageTrainer:
         is_checkpoint = is_saved(step, stage.steps, stage.checkpoint_every, self.checkpoints)
         if self._samples:
             self._samples.after_step(step + 1, self.model, is_checkpoint)
-        return row | self._held_out.evaluate(step + 1) if is_checkpoint else row
+        if is_checkpoint:
+            row |= self._held_out.evaluate(step + 1)
+        return row
 
     def load(self, steps: range) -> Generator[list[Batch], None, None]:
         """Yield this process's batches for each step.
@@ -142,8 +145,8 @@ class StageTrainer:
         saved, self._resumed = self._resumed, None
         if self.checkpoints.has_earlier_history:
             self._loader = replace(self._loader, spreads_views=False)
-        before, rows = (to_rows(one.metrics) if one else [] for one in (self._first, saved))
-        if found := saved or self._first:
+        before, rows = (to_rows(one.metrics) if one else [] for one in (self._start, saved))
+        if found := saved or self._start:
             # The optimizer's step count excludes skipped steps.
             updates = sum("skipped" not in row for row in before + rows)
             self._engine.restore(found.tensors, updates)
@@ -262,7 +265,7 @@ def learning_rate_of(stage: Stage, step: int) -> float:
 
 
 def find_stage_position(task: Task[TrainSettings], packs: int) -> int:
-    """Return the number of positions in the order of packs that a stage leaves to its earlier stages."""
+    """Return the position in the order of packs at which a stage begins. Only `readings` make it above 0."""
     stage = task.settings.stage
     earlier = [folders[0] for key, folders in task.inputs.items() if key.startswith("training/")]
     if not (stage.readings and earlier) or stage.resume_from:
@@ -286,6 +289,7 @@ def _build_model(
 
 
 def _has_optimizer_state(saved: Saved, model: NextScaleTransformer) -> bool:
+    # Every optimizer stores `exp_avg`, so that a training can go on with another optimizer.
     return all(f"{name}/exp_avg" in saved.tensors for name, p in model.named_parameters() if p.requires_grad)
 
 

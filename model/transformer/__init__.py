@@ -7,7 +7,7 @@ which puts `network/` and `loss.py` together, and `generation/generate.py`. The 
 - 2.2, multi-scale 3D RoPE (eq. 1): `sequence/positions.py`
 - 2.2, scale embeddings and residual input features: `network/visual.py`
 - 2.2, scale reweighting (eq. 2): `scale_weights` in `sequence/layout.py`
-- 2.2, self-correction: its noisy inputs are made in advance, by `model/tokenizer/quantizer.py`
+- 2.2, self-correction: its noisy inputs are made in advance, by `model/tokenizer/tokenizer.py`
 - 3.2.1, one output head or two: `model.py`, `loss.py`
 - 3.2.5, tuning only the first scales: `network/adapter.py`, `generation/scoring.py`, and `model/grpo.py`
 - 4, the cost by which packs are balanced: `sequence/cost.py`

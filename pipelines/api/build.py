@@ -17,7 +17,7 @@ from nextscale.assets.execution.model_check import check_models_of
 from nextscale.assets.execution.plugin_check import check_plugins_of
 from nextscale.assets.execution.sources import report_drops
 from nextscale.assets.graph import families_read, job_assets
-from nextscale.assets.home.history.code_edits import describe_code_edits
+from nextscale.assets.home.history.code_edits import record_and_check_code
 from nextscale.assets.home.locate import Locator, all_places, describe, find_drops
 from nextscale.assets.home.pinned_listings import share_listings
 from nextscale.assets.home.project import Project
@@ -334,7 +334,7 @@ def _build(
         broken = broken_links(places := [one for one in every if (one.asset.key, one.partition) in touched])
         lines = [*warnings.summary(), *read_correction_warnings(workspace, save=True)]
         # The option in the first warning also trains the later models again.
-        lines += [line for one in places if (line := describe_code_edits(project, one))][:1]
+        lines += [line for one in places if (line := record_and_check_code(project, one))][:1]
         return RunResult(workspace.home, workspace.recipe, results, lines, broken)
 
 

@@ -1,7 +1,7 @@
 """This module notices that the code of a model or its loss was edited since a training began.
 
-No fingerprint covers that code, or every upgrade would repeat all trainings. Instead, `recipes/code/` holds
-the hashes of each training's source files. Only a checkout warns, because an installed package has no edits.
+No fingerprint covers that code, because every upgrade would then repeat all trainings. Instead, the home's
+`recipes/code/` has the hashes of each training's source files. Only a checkout warns: a wheel has no edits.
 """
 
 from __future__ import annotations
@@ -51,7 +51,7 @@ class TrainedCode(BaseModel):
     """The hash of each file's syntax tree, by the file's path."""
 
 
-def describe_code_edits(project: Project, place: Place, *, has_just_trained: bool = False) -> str | None:
+def record_and_check_code(project: Project, place: Place, *, has_just_trained: bool = False) -> str | None:
     """Return a warning if a training was begun with other code than a checkout has now, or else None.
 
     This also records the current code for a new training. After an upgrade, it records the new release's code
@@ -78,7 +78,10 @@ def describe_code_edits(project: Project, place: Place, *, has_just_trained: boo
 
 
 def _find_inherited_code(home: str, place: Place, now: TrainedCode) -> TrainedCode | None:
-    """Return the other code of a training whose checkpoint this one went on from, as after more `steps`."""
+    """Return the other code of a training whose checkpoint this one went on from, as after more `steps`.
+
+    A checkpoint carries the metrics so far, so the two trainings then have the same metrics for step 1.
+    """
     area = place.folder.rpartition("/")[0]
     for other in (storage.join(area, name) for name in storage.list_folders(area)):
         then = _read(home, other)

@@ -2,6 +2,7 @@
 
 A training supplies a `Trainer` (`loop.py`), and its job passes the loop to `run_loop` (`launching/`). The
 transformer's stages, GRPO, the tokenizer, the semantic encoder and the diffusion decoder all work this way.
+The first two update the transformer with an `Engine` (`optimizers/`), and the others extend `PlainTrainer`.
 
 - A *run* is a training with one set of settings, and is identified by its output folder.
 - A `World` is one worker's view of the process group. "First" in its method names means rank 0.
