@@ -83,6 +83,12 @@ def _index_moved_names() -> dict[str, dict[str, str]]:
     return index
 
 
+@cache
+def _list_former_parents() -> frozenset[str]:
+    """Return the current full names of the packages that a module has moved out of."""
+    return frozenset(resolve_current_name(old.rpartition(".")[0]) for old in _MODULES)
+
+
 def forward(name: str) -> None:
     """Make the import of the old module `name`, which is in progress, return the current module, and warn."""
     _warn(name, resolve_current_name(name), stacklevel=4)
@@ -128,6 +134,7 @@ def _forward_names(name: str, module: ModuleType, gone: Collection[str] = ()) ->
     `gone` lists the former submodules, which resolve to their stand-ins.
     """
     homes, own = find_moved_names(name), vars(module).get("__getattr__")
+    is_former_parent = module.__name__ in _list_former_parents()
 
     def find(attribute: str) -> object:
         if attribute in homes:
@@ -137,11 +144,15 @@ def _forward_names(name: str, module: ModuleType, gone: Collection[str] = ()) ->
             return [one for one in (*vars(module), *homes) if not one.startswith("_")]
         if attribute in gone:
             return sys.modules[f"{name}.{attribute}"]
+        # A program may use `package.module` although only another module has imported it.
+        if (new := resolve_current_name(old := f"{module.__name__}.{attribute}")) != old and is_former_parent:
+            _warn(f"{name}.{attribute}", new, stacklevel=3)
+            return vars(module).setdefault(attribute, import_module(new))
         if own:
             return own(attribute)
         raise AttributeError(f"module {module.__name__!r} has no attribute {attribute!r}")
 
-    if homes or gone:
+    if homes or gone or is_former_parent:
         vars(module)["__getattr__"] = find
 
 
@@ -167,7 +178,11 @@ class _Finder(Loader):
     ) -> ModuleSpec | None:
         parent = name.rpartition(".")[0]
         has_moved = name.startswith("nextscale.") and resolve_current_name(name) != name
-        if not has_moved and name.startswith("nextscale.") and find_moved_names(name):
+        if (
+            not has_moved
+            and name.startswith("nextscale.")
+            and (name in _list_former_parents() or find_moved_names(name))
+        ):
             if (spec := PathFinder.find_spec(name, path)) and isinstance(spec.loader, SourceFileLoader):
                 spec.loader = _WithForwards(name, spec.loader.path)
             return spec

@@ -34,6 +34,9 @@ def edit(tmp_path, monkeypatch):
         (root / path).write_text((root / path).read_text() + text)
         if is_checkout:
             (root / "pyproject.toml").touch()
+        # Neither an editor's lock file nor other line endings are an edit.
+        (root / "model/transformer/.#loss.py").symlink_to("someone@host.123")
+        (root / "model/scales.py").write_text((root / "model/scales.py").read_text(), newline="\r\n")
         monkeypatch.setattr(code_edits, "ROOT", root)
 
     return append

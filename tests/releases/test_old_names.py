@@ -187,6 +187,7 @@ def test_no_module_has_a_name_that_is_forwarded():
         "from nextscale.jobs import words",
         "import nextscale.jobs.words as words",
         "import nextscale.jobs.words; words = nextscale.jobs.words",
+        "import nextscale.jobs; words = nextscale.jobs.words",
     ],
 )
 def test_a_module_that_moved_warns_once_at_the_line_of_the_import(line):

@@ -43,8 +43,6 @@ class TrainedCode(BaseModel):
     """The source files that a training was made with."""
 
     format: int = FORMAT
-    release: str
-    """The versions of nextscale and Python. Hashes from other versions differ without any edit."""
     revision: str
     """The training's label from `code_revisions`, or "" for none."""
     files: dict[str, str]
@@ -59,12 +57,9 @@ def record_and_check_code(project: Project, place: Place, *, has_just_trained: b
     """
     if not (part := place.asset.code_part):
         return None
-    release = f"{__version__} on Python {sys.version_info.major}.{sys.version_info.minor}"
-    revision = place.asset.get_code_revision(project.recipe)
-    now = TrainedCode(release=release, revision=revision, files=_hash_files(ROOT, part))
+    now = TrainedCode(revision=place.asset.get_code_revision(project.recipe), files=_hash_files(ROOT, part))
     stored = _read(project.home, place.folder)
-    is_known = stored and stored.release == release and storage.list_folders(place.folder)
-    then = stored if stored and is_known else now
+    then = stored if stored and storage.list_folders(place.folder) else now  # `clean` may have removed it.
     if has_just_trained and then == now:
         then = _find_inherited_code(project.home, place, now) or now
     if then != stored:
@@ -85,7 +80,7 @@ def _find_inherited_code(home: str, place: Place, now: TrainedCode) -> TrainedCo
     area = place.folder.rpartition("/")[0]
     for other in (storage.join(area, name) for name in storage.list_folders(area)):
         then = _read(home, other)
-        if then and then != now and (then.release, then.revision) == (now.release, now.revision):
+        if then and then != now and then.revision == now.revision:
             own, its = measurements(place.folder), measurements(other)
             if own and its and own[:1].to_pylist() == its[:1].to_pylist():
                 return then
@@ -95,7 +90,8 @@ def _find_inherited_code(home: str, place: Place, now: TrainedCode) -> TrainedCo
 @cache
 def _hash_files(root: Path, part: str) -> dict[str, str]:
     """Hash the source files of a model. The result is cached, as a process keeps the code that it loaded."""
-    paths = sorted({path for pattern in SOURCE_FILES[part] for path in root.glob(pattern)})
+    found = {path for pattern in SOURCE_FILES[part] for path in root.glob(pattern)}
+    paths = sorted(path for path in found if path.stem.isidentifier())  # Editors leave files like `.#a.py`.
     return {path.relative_to(root).as_posix(): _hash_syntax(path.read_bytes()) for path in paths}
 
 
@@ -122,4 +118,6 @@ def _read(home: str, folder: str) -> TrainedCode | None:
 
 
 def _locate(home: str, folder: str) -> str:
-    return storage.join(home, "recipes/code", f"{folder.removeprefix(f'{home}/')}.json")
+    # With another version of nextscale or Python, the hashes differ without any edit.
+    name = f"{__version__}-python{sys.version_info.major}.{sys.version_info.minor}.json"
+    return storage.join(home, "recipes/code", folder.removeprefix(f"{home}/"), name)
