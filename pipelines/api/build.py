@@ -334,7 +334,7 @@ def _build(
         broken = broken_links(places := [one for one in every if (one.asset.key, one.partition) in touched])
         lines = [*warnings.summary(), *read_correction_warnings(workspace, save=True)]
         # The option in the first warning also trains the later models again.
-        lines += [line for one in places if (line := record_and_check_code(project, one))][:1]
+        lines += [edits for one in places if (edits := record_and_check_code(project, one))][:1]
         return RunResult(workspace.home, workspace.recipe, results, lines, broken)
 
 

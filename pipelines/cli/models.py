@@ -19,10 +19,10 @@ def models(home: HomeOption = None, as_json: JsonOption = False) -> None:
 
     The table has each model's recipe, state, step and date, with the newest model last. A `fresh` model
     belongs to the current recipe. So does an `outdated` model, but older code trained it. A `stale` model
-    belongs to an earlier recipe or to earlier data, and may well be the better one: `best` marks the lowest
-    held-out loss among the trainings on the same packs. `current` marks the model that commands use if you
-    name none, and `nextscale adopt` makes another model current. `nextscale label` names, annotates or pins a
-    model.
+    belongs to an earlier recipe or to earlier data, and may well be the better one. A `trial` ran beside the
+    recipe; `--json` gives it the state `stale`, and `trial: true`. `best` marks the lowest held-out loss
+    among the trainings on the same packs. `current` marks the model that commands use if you name none,
+    and `nextscale adopt` makes another model current. `nextscale label` names, annotates or pins a model.
 
     You can use a model in any state by its name. Append `@500` for the checkpoint of that step, or `@best`
     for the checkpoint with the lowest held-out loss. For example, in the demo's home:
@@ -37,6 +37,8 @@ def models(home: HomeOption = None, as_json: JsonOption = False) -> None:
     from nextscale.pipelines.api.console import make_console, start_table
     from nextscale.pipelines.workspace.home import resume, was_begun
     from nextscale.pipelines.workspace.models.current import find_current_model
+    from nextscale.pipelines.workspace.models.experiments import list_experiment_runs
+    from nextscale.pipelines.workspace.models.labels import run_of
     from nextscale.pipelines.workspace.models.ranking import find_best
     from nextscale.pipelines.workspace.models.resolve import stored_models
 
@@ -48,8 +50,11 @@ def models(home: HomeOption = None, as_json: JsonOption = False) -> None:
     found = stored_models(workspace)
     best = find_best(found)
     current = find_current_model(found)
+    tried = list_experiment_runs(workspace.home)
     rows = [
-        _describe(model) | {"best": model.place.folder in best, "current": model is current}
+        _describe(model)
+        | {"best": model.place.folder in best, "current": model is current}
+        | {"trial": not model.stored.is_current and run_of(model.place.folder) in tried}
         for model in found
     ]
     if as_json:
@@ -67,7 +72,12 @@ def models(home: HomeOption = None, as_json: JsonOption = False) -> None:
         table.add_row(
             escape(printable(f"{row['model']} {row['name']}".strip())),
             escape(row["recipe"] or "unknown"),
-            ", ".join([row["state"], *(mark for mark, applies in marks.items() if applies)]),
+            ", ".join(
+                [
+                    "trial" if row["trial"] else row["state"],
+                    *(mark for mark, applies in marks.items() if applies),
+                ]
+            ),
             f"{row['step']:,}",
             f"{model.date.astimezone():%Y-%m-%d %H:%M}",
             " ".join(map(str, row["checkpoints"])),

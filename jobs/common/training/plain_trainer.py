@@ -31,7 +31,9 @@ class PlainTrainer:
         """Build the error that reports divergence at `step`, and advises a lower learning rate."""
         return UserError(f"{what} at step {step + 1}", self._title, "Lower learning_rate")
 
-    def _publish(self, save: Callable[[str], object], rows: list[Row], counts: Counts, metadata: Row) -> None:
+    def _publish(
+        self, save: Callable[[str], object], rows: list[Row], counts: Counts, metadata: dict[str, Any]
+    ) -> None:
         """Publish the weights that `save` writes into a folder, then the metrics, and then the receipt."""
         with storage.temporary_folder(self._output.uri) as folder:
             save(folder)

@@ -106,6 +106,8 @@ def test_a_trial_from_any_surface_changes_nothing_even_while_it_runs(
         assert len(during) >= 2
         assert [*during, read_state(home)] == [before] * (len(during) + 1), name
     assert find_stored("launchpad", home, None).label.note == "<b>two</b>"
+    listed = [line.split() for line in in_process("models", f"--home={home}").stdout.splitlines()]
+    assert {words[1] for words in listed if {"trial", "trial,"} & set(words)} == set(surfaces)
 
     launchpad(steps=2, mixture={"t2i": 3.0}, adopt=True)
     assert resume(home).recipe.stages["finetune"].steps == 2
