@@ -11,7 +11,9 @@ from nextscale.infra.outputs.document import Document
 from nextscale.jobs.generate.output_files import Written
 from nextscale.jobs.sample_data.scenes import checks
 from nextscale.jobs.sample_data.scenes.claims import parse_claims
+from nextscale.jobs.sample_data.scenes.edit_checks import check_edit
 from nextscale.jobs.sample_data.scenes.find import find_shapes
+from nextscale.jobs.sample_data.scenes.text_checks import check_continuation
 from nextscale.jobs.sample_data.scenes.truth import Clause, Truth
 from nextscale.jobs.sample_data.scenes.world import place_name
 
@@ -30,27 +32,30 @@ def judge_result(document: Document, prompt: Written, target: Written, result: W
     if not checks.list_images(target):
         if inputs and parse_claims(answer):
             return checks.check_description(inputs[-1], result)
-        # The answer to a question must be exact. A continued text only needs to begin with the right count.
-        return checks.join_texts(result) == answer if inputs else _judge_count(prompt, answer, result)
+        # The answer to a question must be exact. A continued text may differ, if its claims are true.
+        return checks.join_texts(result) == answer if inputs else _judge_continuation(prompt, answer, result)
     if inputs and isinstance(text := prompt[-1], str) and checks.MOVEMENT.fullmatch(text):
         return checks.check_next_frame(inputs[-1], text, result)
+    if inputs and (edited := (document.metadata.get("truth") or {}).get("after")):
+        after, instruction = checks.list_images(target)[-1], checks.join_texts(prompt)
+        return check_edit(inputs[-1], instruction, after, Truth.model_validate(edited), result)
+    if answer and not inputs:
+        solution = checks.parse_solution(answer)
+        return None if solution is None else checks.check_riddle(solution, result)
     truth = _find_truth(document, prompt, target)
     return None if truth is None else checks.check_image(truth, result)
 
 
-def _judge_count(prompt: Written, answer: str, result: Written) -> bool | None:
+def _judge_continuation(prompt: Written, answer: str, result: Written) -> bool | None:
     start = checks.join_texts(prompt)
     split = checks.split_at_count(f"{start} {answer}")
-    return checks.check_first_word(split[1], result) if split and split[0] == start else None
+    return check_continuation(start, split[1], result) if split and split[0] == start else None
 
 
 def _find_truth(document: Document, prompt: Written, target: Written) -> Truth | None:
     """Return the claims that a generated image must confirm, if the record determines them."""
     if not checks.list_images(prompt):
-        reasoning = checks.join_texts(target)
-        return checks.parse_solution(reasoning) if reasoning else parse_claims(checks.join_texts(prompt))
-    if edited := (document.metadata.get("truth") or {}).get("after"):
-        return Truth.model_validate(edited)
+        return parse_claims(checks.join_texts(prompt))
     found = find_shapes(checks.list_images(target)[-1])
     if "subject" not in document.metadata or len(found.regions) != 1 or found.regions[0].kind is None:
         return None

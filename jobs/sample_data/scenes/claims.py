@@ -20,6 +20,9 @@ _SHAPES = re.compile(
 )
 _RELATION = re.compile(rf"\b({'|'.join(RELATIONS)})( it)?\b")
 _BACKGROUND = re.compile(rf"\b({'|'.join(BACKGROUNDS)}) background")
+_CLAIMING_WORD = re.compile(
+    rf"\b({'|'.join([*COLORS, *KINDS, *SIZES, *BACKGROUNDS, *RELATIONS])}|top|bottom|center)(e?s)?\b"
+)
 
 
 def parse_claims(text: str) -> Truth | None:
@@ -46,3 +49,15 @@ def parse_claims(text: str) -> Truth | None:
         exclude=(one_more,),
         background=background[1] if background else None,
     )
+
+
+def has_unread_claims(text: str) -> bool:
+    """Return whether a text names a shape, colour, size or position that `parse_claims` does not read.
+
+    Examples are `five stars`, and a second background. A check cannot confirm such a text.
+    """
+    claims, text = parse_claims(text), text.lower()
+    rest = _BACKGROUND.sub("", _SHAPES.sub("", text), count=1) if claims else text
+    if claims and any(clause.position for clause in claims.include):
+        rest = _RELATION.sub("", rest, count=1)
+    return _CLAIMING_WORD.search(rest) is not None

@@ -69,6 +69,8 @@ class Region:
     """The correlation with the best-matching template, which is at most 1."""
     box: tuple[float, float, float, float] = (0, 0, 1, 1)
     """The bounding box as (left, top, right, bottom)."""
+    rgb: tuple[float, ...] = ()
+    """The measured colour, from which `color` is named."""
 
 
 @dataclass(frozen=True)
@@ -77,6 +79,8 @@ class Found:
 
     background: str
     regions: tuple[Region, ...]
+    background_rgb: tuple[float, ...] = ()
+    """The measured colour, from which `background` is named."""
 
 
 def find_shapes(image: Image.Image) -> Found:
@@ -94,9 +98,8 @@ def find_shapes(image: Image.Image) -> Found:
     count, labels_HW = cv2.connectedComponents(differs_HW, connectivity=4)
     clear_pixels = np.bincount(labels_HW[distance_HW > _CLEAR_CONTRAST], minlength=count)
     shapes = [number for number in range(1, count) if clear_pixels[number] >= _MIN_AREA]
-    return Found(
-        background, tuple(_classify_region(pixels_HW3, away_3N, ground_3, labels_HW == n) for n in shapes)
-    )
+    regions = tuple(_classify_region(pixels_HW3, away_3N, ground_3, labels_HW == n) for n in shapes)
+    return Found(background, regions, tuple(ground_3.tolist()))
 
 
 def _find_background(pixels_HW3: Pixels, planes_3N: Array) -> tuple[str, Array]:
@@ -150,6 +153,7 @@ def _classify_region(pixels_HW3: Pixels, away_3N: Array, ground_3: Array, mask_H
         y=y / SIDE,
         likeness=likeness,
         box=(left, top, left + width, top + height),
+        rgb=tuple(color_3.tolist()),
     )
 
 

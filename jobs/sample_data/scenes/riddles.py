@@ -64,6 +64,12 @@ def riddle(truth: Truth, seed: int, index: int) -> tuple[str, str]:
     ), f"{reasoning[0].upper()}{reasoning[1:]}."
 
 
+def list_true_facts() -> set[str]:
+    """Return every true step of a riddle's reasoning, such as `grass is green`, in lower case."""
+    colors = {f"{thing} {color}" for color, things in THINGS.items() for thing in things}
+    return colors | {f"a shape {mark} is {phrase(kind)}" for kind, marks in MARKS.items() for mark in marks}
+
+
 def _join_phrases(phrases: Sequence[str], truth: Truth) -> str:
     """Join the phrases for a scene's shapes into one description.
 

@@ -21,10 +21,12 @@ from nextscale.jobs.sample_data.scenes.albums import UNNAMED, build_lone_truth, 
 from nextscale.jobs.sample_data.scenes.captions import phrase
 from nextscale.jobs.sample_data.scenes.checks import Parts
 from nextscale.jobs.sample_data.scenes.draw import draw
+from nextscale.jobs.sample_data.scenes.edit_checks import check_edit
 from nextscale.jobs.sample_data.scenes.edits import draw_edit
 from nextscale.jobs.sample_data.scenes.oracle import SceneOracle
 from nextscale.jobs.sample_data.scenes.prompts import random_prompts
 from nextscale.jobs.sample_data.scenes.riddles import riddle
+from nextscale.jobs.sample_data.scenes.text_checks import check_continuation
 from nextscale.jobs.sample_data.scenes.texts import write_text
 from nextscale.jobs.sample_data.scenes.truth import truth_of
 from nextscale.jobs.sample_data.scenes.videos import STEP, frames, sample_video
@@ -76,10 +78,12 @@ def make_descriptions(seed: int, count: int) -> list[Example]:
 def make_edits(task: EditTask, seed: int, count: int) -> list[Example]:
     """Return edits of one kind. Scenes that do not allow such an edit are skipped."""
     edits = (draw_edit(sample_scene(seed, n), task, random_for(task, seed, n)) for n in itertools.count())
-    return [
-        Example([edit.picture_before(SIZE), edit.instruction], partial(checks.check_image, edit.truth))
-        for edit in itertools.islice(filter(None, edits), count)
-    ]
+    examples = []
+    for edit in itertools.islice(filter(None, edits), count):
+        before = edit.picture_before(SIZE)
+        check = partial(check_edit, before, edit.instruction, edit.picture_after(SIZE), edit.truth)
+        examples.append(Example([before, edit.instruction], check))
+    return examples
 
 
 def make_subjects(seed: int, count: int) -> list[Example]:
@@ -118,16 +122,20 @@ def make_stories(seed: int, count: int) -> list[Example]:
     for scene in (sample_scene(seed, number) for number in range(count)):
         kind, color = scene.shapes[0].kind, scene.shapes[0].color
         prompt = f"a story about {phrase(kind, 1, color)} on a {scene.background} background"
-        examples.append(Example([prompt], partial(checks.check_story, kind, color), "interleaved", (), 40))
+        check = partial(checks.check_story, kind, color, scene.background)
+        examples.append(Example([prompt], check, "interleaved", (), 40))
     return examples
 
 
 def make_counts(seed: int, count: int) -> list[Example]:
-    """Return texts about a scene that end just before the number of its shapes."""
+    """Return texts about a scene that end just before the number of its shapes.
+
+    The model writes enough tokens to finish the paragraph, whose last sentence names an absent colour.
+    """
     texts = (write_text(seed, number) for number in itertools.count())
     splits = filter(None, (checks.split_at_count(one.text) for one in texts if one.flaw is None))
     return [
-        Example((), partial(checks.check_first_word, number), "text", [start], max_text=4)
+        Example((), partial(check_continuation, start, number), "text", [start], max_text=48)
         for start, number in itertools.islice(splits, count)
     ]
 
@@ -139,7 +147,7 @@ def make_riddles(seed: int, count: int) -> list[Example]:
         text, reasoning = riddle(truth_of(sample_scene(seed, number)), seed, number)
         solution = checks.parse_solution(reasoning)
         assert solution is not None
-        examples.append(Example([text], partial(checks.check_image, solution), "think", max_text=120))
+        examples.append(Example([text], partial(checks.check_riddle, solution), "think", max_text=120))
     return examples
 
 

@@ -20,7 +20,7 @@ FLAWS: tuple[Flaw, ...] = get_args(Flaw)
 
 FLAWED_SHARE = 0.1
 
-_OPENINGS = ("Look at this picture.", "Here is a small picture.", "Imagine a drawing.", "This is a scene.")
+OPENINGS = ("Look at this picture.", "Here is a small picture.", "Imagine a drawing.", "This is a scene.")
 _NUMBERS = ("no", "one", "two", "three", "four")
 
 
@@ -71,7 +71,7 @@ def _paragraph(rng: random.Random, scene: Scene) -> str:
     colors = {shape.color for shape in scene.shapes}
     absent = [color for color in ("red", "green", "blue", "yellow", "purple") if color not in colors]
     sentences = [
-        rng.choice(_OPENINGS),
+        rng.choice(OPENINGS),
         f"It shows {shown} on a {scene.background} background.",
         *_relations(scene),
         rng.choice(

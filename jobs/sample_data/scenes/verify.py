@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import itertools
 from dataclasses import dataclass
 
 from PIL import Image
@@ -76,6 +77,16 @@ def judge(found: Found, truth: Truth) -> tuple[ClauseResult, ...]:
     if truth.background is not None:
         results.append(ClauseResult(f"{truth.background} background", found.background == truth.background))
     return tuple(results)
+
+
+def has_distinct_matches(found: Found, truth: Truth) -> bool:
+    """Return whether the clauses of `truth.include` can be met without using any shape twice.
+
+    `judge` checks each clause alone, so one red star meets both clauses of `a star and a red star`.
+    """
+    choices = (itertools.combinations(_matches(found, one), one.count) for one in truth.include)
+    needed = sum(one.count for one in truth.include)
+    return any(len(set(itertools.chain(*chosen))) == needed for chosen in itertools.product(*choices))
 
 
 def _matches(found: Found, clause: Clause) -> list[Region]:

@@ -130,6 +130,22 @@ def lighting(scene: Scene, rng: random.Random) -> SceneEdit | None:
     return SceneEdit("lighting", text, scene, scene, truth, partial(_draw_with, effect=_LIGHTS[light]))
 
 
+def find_light(instruction: str) -> str | None:
+    """Return the name of the light that an instruction asks for, or None if it asks for none."""
+    text = instruction.lower()
+    return next((name for name, words in _LIGHT_WORDS.items() if any(w.lower() in text for w in words)), None)
+
+
+def light_color(light: str, color: RGB) -> RGB:
+    """Return the colour that `color` has under the light of this name."""
+    return _apply_to_color(_LIGHTS[light], color)
+
+
+def list_lit_colors(color: RGB) -> list[RGB]:
+    """Return the colours that `color` has under each of the lights."""
+    return [light_color(light, color) for light in _LIGHTS]
+
+
 def zoom(scene: Scene, rng: random.Random) -> SceneEdit | None:
     """Build an edit that zooms in on one shape or zooms out, or return None if neither suits the scene."""
     found: list[tuple[Scene | None, tuple[str, ...]]] = []
