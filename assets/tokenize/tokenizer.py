@@ -130,7 +130,12 @@ def assets(recipe: Recipe, curated: Sequence[JobAsset] = ()) -> list[JobAsset]:
             group="tokenizer",
             job="nextscale.jobs.tokenize.tokenizer.train:run",
             area=f"checkpoints/tokenizer/{stage}",
-            inputs=("t2i/captioned", *(asset.key for asset in faces), *before[stage]),
+            inputs=(
+                "t2i/captioned",
+                *_list_extra_datasets(getattr(recipe.tokenizer, stage).extra_families, curated),
+                *(asset.key for asset in faces),
+                *before[stage],
+            ),
             drops=recipe.tokenizer.drops,
             settings=partial(_settings, stage),
             description=description,
@@ -157,6 +162,12 @@ def _list_image_datasets(recipe: Recipe, curated: Sequence[JobAsset]) -> tuple[s
     # A dataset that is written about the captioned images would only repeat them.
     own = (one for one in curated if one.tokens and one.has_images and "t2i/captioned" not in one.inputs)
     return tuple(one.key for one in own)
+
+
+def _list_extra_datasets(families: Sequence[str], curated: Sequence[JobAsset]) -> list[str]:
+    """Return the keys of the curated datasets with images of these families, except `t2i/captioned`."""
+    datasets = (one.key for one in curated if one.tokens and one.has_images)
+    return [key for key in datasets if key != "t2i/captioned" and key.partition("/")[0] in families]
 
 
 def _codebook(recipe: Recipe, images: tuple[str, ...]) -> JobAsset:

@@ -11,6 +11,7 @@ from typing import Annotated, Literal, Self
 from pydantic import Field, model_validator
 
 from nextscale.infra.config.section import Section, Weights, is_none
+from nextscale.infra.families import Family
 from nextscale.jobs.common.models.settings import SmallDecoderName
 from nextscale.jobs.tokenize.semantic.settings import SemanticEncoder
 from nextscale.model.scales import ScaleSchedule, level_schedules
@@ -78,6 +79,11 @@ class TokenizerStage(Section):
     """A folder with a tokenizer of the same preset, from which the stage's weights are initialised.
 
     `builtin/joint` and `builtin/decoder` come with this package.
+    """
+    extra_families: list[Family] = Field(default=[], exclude_if=not_)
+    """The families whose curated images the stage trains on too, besides those of `t2i`, such as `[edit]`.
+
+    Set it if they show colours or styles that `t2i` lacks. A family that the recipe does not have is ignored.
     """
 
 
@@ -365,7 +371,7 @@ class TokenizerSettings(Section):
 
     The job's inputs are `t2i/captioned` (all drops), and `tokenizer/faces` (all drops) if faces are
     oversampled. The `joint` stage also reads `tokenizer/pixel` and `tokenizer/semantic`, and the `decoder`
-    stage reads `tokenizer/joint`.
+    stage reads `tokenizer/joint`. The curated datasets of `stage.extra_families` are inputs too.
     """
 
     stage_name: Literal["pixel", "joint", "decoder"]

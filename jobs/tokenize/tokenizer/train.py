@@ -33,6 +33,7 @@ from nextscale.jobs.tokenize.tokenizer.dataset import (
     Pictures,
     decoding_workers,
     hold_out_table,
+    list_curated_folders,
     to_buckets,
 )
 from nextscale.jobs.tokenize.tokenizer.faces import faces_by_member
@@ -161,7 +162,7 @@ class _Trainer:
     def __init__(self, world: World, task: Task[TokenizerSettings]) -> None:
         self._world, self._task = world, task
         self._settings, self._stage = task.settings.tokenizer, task.settings.stage
-        images = ImageTable(task.inputs["t2i/captioned"])
+        images = ImageTable(list_curated_folders(task.inputs))
         self._pictures = Pictures(images, world.device)
         numbers, self._held_out = hold_out_table(images)
         self._trained = len(numbers)
