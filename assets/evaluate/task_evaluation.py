@@ -41,6 +41,8 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             checks=(_NOT_FORGOTTEN,),
             thresholds={"first": {"stage": HOW_IT_RUNS}},
             resources=Resources(gpus=GPUS[recipe.device], without_workers=True),
+            version="2",
+            corrections={"2": "some wrong edits and texts with false claims counted as right"},
         )
     ]
 

@@ -87,6 +87,8 @@ def judge(prompt, target, result, source="scenes:0/64#000000001", **metadata):
 RIDDLE = "Blood is red, a shape with five points is a star: a red star on a white background."
 SUBJECT = "Show the same shape again: a shape at the top on a black background."
 EDITED = {"after": {"tag": "replace", "include": [{"class": "cross"}]}}
+FADE, FADED = "Fade everything halfway to white.", show(STAR, "black").point(lambda value: (value + 255) / 2)
+LIT = {"after": {"tag": "lighting", "include": [{"class": "star"}], "background": "gray"}}
 
 
 @pytest.mark.parametrize(
@@ -96,6 +98,7 @@ EDITED = {"after": {"tag": "replace", "include": [{"class": "cross"}]}}
         ([show(STAR)], ["a star"], ["a medium red star"], ["a blue star"], {}),
         ([show(STAR), "What colour is the star?"], ["Red."], ["Red."], ["Blue."], {}),
         ([show(STAR), "Make it a cross"], [show(CROSS)], [show(CROSS)], [show(STAR)], {"truth": EDITED}),
+        ([show(STAR, "black"), FADE], [FADED], [FADED], [show(STAR, "gray")], {"truth": LIT}),
         (
             [show(STAR), SUBJECT],
             [show(STAR_ABOVE, "black")],
@@ -105,9 +108,23 @@ EDITED = {"after": {"tag": "replace", "include": [{"class": "cross"}]}}
         ),
         ([show(STAR), "The red star moves up."], [show(STAR_ABOVE)], [show(STAR_ABOVE)], [show(STAR)], {}),
         (["It shows a star. That makes"], ["one shape."], [" one in all"], [" two shapes"], {}),
-        (["Draw a riddle."], [RIDDLE, show(STAR)], ["?", show(STAR, "black")], [RIDDLE, show(CROSS)], {}),
+        (["It shows a red star. That makes"], ["one."], [" one."], [" one. There is nothing red in it."], {}),
+        (["Draw a riddle."], [RIDDLE, show(STAR)], [RIDDLE, show(STAR_ABOVE)], [RIDDLE, show(CROSS)], {}),
+        (["Draw a riddle."], [RIDDLE, show(STAR)], [RIDDLE, show(STAR)], ["?", show(STAR)], {}),
     ],
-    ids=["t2i", "description", "question", "edit", "subject", "video", "text", "thinking"],
+    ids=[
+        "t2i",
+        "description",
+        "question",
+        "edit",
+        "light",
+        "subject",
+        "video",
+        "text",
+        "claim",
+        "riddle",
+        "steps",
+    ],
 )
 def test_a_result_is_judged_by_its_prompt_but_only_for_synthetic_scenes(
     prompt, target, right, wrong, metadata

@@ -18,6 +18,8 @@ from nextscale.jobs.sample_data.scenes.tasks import (
     make_next_frames,
     make_subjects,
 )
+from nextscale.jobs.sample_data.scenes.text_checks import check_continuation
+from nextscale.jobs.sample_data.scenes.texts import write_text
 from nextscale.jobs.sample_data.scenes.truth import truth_of
 from nextscale.jobs.sample_data.scenes.verify import judge
 from nextscale.jobs.sample_data.scenes.videos import STEP, sample_video
@@ -58,6 +60,9 @@ def test_captions_and_solutions_hold_for_their_scene_but_not_with_a_shape_more_o
         ("a circle at the top and a star", False),
         ("a large circle and a star", False),
         ("a circle and a star on a black background", False),
+        ("a star and a red star", False),
+        ("a circle, a star and five crosses", False),
+        ("a circle and a star on a white background on a black background", False),
     ],
 )
 def test_a_description_is_right_only_if_every_claim_holds(text, holds):
@@ -72,6 +77,7 @@ def test_a_description_is_right_only_if_every_claim_holds(text, holds):
         ((replace(STAR, y=0.75), CIRCLE), False),
         ((replace(STAR, x=0.75, kind="cross"), CIRCLE), False),
         ((replace(STAR, x=0.75),), False),
+        ((replace(STAR, x=0.75, side=SIZES["small"]), CIRCLE), False),
         ((replace(STAR, x=0.75), replace(CIRCLE, y=0.8)), False),
     ],
 )
@@ -82,10 +88,70 @@ def test_in_a_next_frame_the_named_shape_moves_and_the_others_rest(after, is_rig
 
 def test_a_story_needs_its_own_shape_and_a_true_text():
     first, second = show(STAR), show(replace(STAR, y=0.25))
-    assert checks.check_story("star", "red", [first, "The red star moves up.", second])
-    assert not checks.check_story("star", "red", [first, "The red star moves down.", second])
-    assert not checks.check_story("star", "blue", [first, "The red star moves up.", second])
-    assert not checks.check_story("star", "red", [first, "The red star moves up."])
+    assert checks.check_story("star", "red", "white", [first, "The red star moves up.", second])
+    assert not checks.check_story("star", "red", "white", [first, "The red star moves down.", second])
+    assert not checks.check_story("star", "blue", "white", [first, "The red star moves up.", second])
+    assert not checks.check_story("star", "red", "white", [first, "The red star moves up."])
+    assert not checks.check_story("star", "red", "black", [first, "The red star moves up.", second])
+    assert not checks.check_story("star", "red", "white", [first, "The red star moves up.", "No.", second])
+
+
+def test_a_next_frame_keeps_its_background():
+    moved = draw(Scene((replace(STAR, y=0.25),), "black"), 64)
+    assert not checks.check_next_frame(show(STAR), "The red star moves up.", [moved])
+
+
+@pytest.mark.parametrize(
+    ("reasoning", "is_right"),
+    [
+        ("Blood is red, a shape with ten edges is a star: a red star on a white background.", True),
+        ("Grass is red, a shape with ten edges is a star: a red star on a white background.", False),
+        ("Blood is red, a shape with four arms is a star: a red star on a white background.", False),
+        ("Blood is red, a shape with ten edges is a star: a red cross on a white background.", False),
+        ("Blood is red, a shape with ten edges is a star: a red star on a gray background.", False),
+        ("", False),
+    ],
+)
+def test_a_riddle_needs_true_reasoning_besides_the_right_image(reasoning, is_right):
+    assert checks.check_riddle(parse_claims("a red star"), [reasoning, show(STAR)]) is is_right
+
+
+def test_true_reasoning_and_true_captions_pass():
+    for number in range(40):
+        scene = sample_scene(5, number)
+        image, (_, reasoning) = draw(scene, 64), riddle(truth_of(scene), 5, number)
+        assert checks.check_riddle(checks.parse_solution(reasoning), [reasoning, image])
+        assert checks.check_description(image, [caption(scene, 5, number)])
+
+
+@settings(max_examples=100)
+@given(st.integers(0, 2**31), st.integers(10, 600))
+def test_a_true_text_passes_wherever_it_is_cut_off(seed, length):
+    written = write_text(seed, 0)
+    if written.flaw is None:
+        start, number = checks.split_at_count(written.text)
+        assert check_continuation(start, number, [written.text[len(start) :][:length]])
+
+
+@pytest.mark.parametrize(
+    ("continuation", "is_right"),
+    [
+        ("two shapes in the picture. There is nothing green in it.", True),
+        ("two shapes in the picture. There is nothing red in it.", False),
+        ("two shapes in the picture. There is nothing red in", False),
+        ("three shapes in the picture.", False),
+        ("two shapes in the picture. The answer is three.", False),
+        ("two shapes. The blue circle is below the red star.", True),
+        ("two shapes. The blue circle is above the red star.", False),
+        ("two shapes. The pink cross is above the red star.", False),
+        ("two shapes. There is a pink cross too.", False),
+        ("two shapes.\nHere is a small picture. It shows a pink cross. There is nothing red in it.", True),
+        ("two shapes.\nIt shows a pink cross. That makes two shapes.", False),
+    ],
+)
+def test_a_continued_text_is_right_only_if_every_claim_holds(continuation, is_right):
+    start = "It shows a red star and a blue circle. The red star is above the blue circle. That makes"
+    assert check_continuation(start, "two", [continuation]) is is_right
 
 
 @pytest.mark.parametrize("task", list_tasks(["recolour", "background"]), ids=lambda task: task.name)
