@@ -2,7 +2,7 @@
 # The whole pipeline on a laptop, without downloads: `nextscale demo`.
 #
 # It continues the shipped model `scenes-v2`, which knows every task below except one: changing the lighting.
-# The demo's edits teach that skill, and the rest of its data keeps the model from forgetting the others.
+# The demo's edits teach that skill, and the rest of its data limits how much the model forgets of the others.
 #
 # A recipe describes a whole project. Results depend only on this file and the sources, so the same recipe gives
 # the same bytes. After you change a line, only the outputs that depend on it are rebuilt.
@@ -114,7 +114,7 @@ levels:
 
 # The image tokenizer: turns images into codebook indices and back. First, a small encoder learns image
 # semantics from the captions. Then the tokenizer is trained in three stages.
-# `start_from: scenes-v2/...` continues from the shipped model, so a few steps are enough.
+# `start_from: scenes-v2/...` continues from the shipped model, so the first stages take only a few steps.
 # `nextscale demo --from-scratch` starts from new weights instead, with more steps and higher learning rates.
 # `--set tokenizer.pretrained=scenes-v2` uses that model's tokenizer as it is, without any training.
 tokenizer:
@@ -148,8 +148,9 @@ tokenizer:
     warmup_steps: 5
   decoder:              # 3. a pixel decoder with twice the width and depth; the indices do not change
     start_from: scenes-v2/decoder
-    steps: 4
-    learning_rate: 1e-5
+    extra_families: [edit]   # the shipped decoder has never seen the colours of another lighting
+    steps: 150
+    learning_rate: 1e-3
     warmup_steps: 5
 
 # Token extraction. For some inputs, one of the few nearest codes is sampled instead of taking the nearest.

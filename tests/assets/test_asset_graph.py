@@ -197,6 +197,16 @@ def test_documents_made_from_pictures_are_selected_by_the_parts_of_these() -> No
             load_recipe(DEMO_RECIPE, [*changes, f"{STAGE}.select={{{family}: {{sources: [yours]}}}}"])
 
 
+@pytest.mark.parametrize(
+    ("families", "extra"), [("[]", set()), ("[t2i, text, web]", set()), ("[edit]", {"edit/mixed"})]
+)
+def test_a_tokenizer_stage_reads_the_images_of_its_extra_families(families: str, extra: set[str]) -> None:
+    recipe = load_recipe(DEMO_RECIPE, [f"tokenizer.decoder.extra_families={families}"])
+    inputs = {asset.key: set(asset.inputs) for asset in job_assets(recipe)}
+    assert inputs["tokenizer/decoder"] == {"t2i/captioned", "tokenizer/joint", *extra}
+    assert inputs["tokenizer/pixel"] == {"t2i/captioned"}
+
+
 def test_a_stage_reads_each_family_at_the_levels_of_its_portions() -> None:
     changes = [
         "levels.half={schedule: [1, 2, 4], cell: 8}",

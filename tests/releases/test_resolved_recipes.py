@@ -133,6 +133,10 @@ TEACHING_DEMO = (
 CHANGED_SINCE_0_6["demo"] = TEACHING_DEMO
 CHANGED_SINCE_0_5["demo"] = CORRECTED["demo"] = f"{TEACHING_DEMO} overview tokens.batch_size"
 
+# The demo's decoder learns from the edits too.
+CHANGED_SINCE_0_7 = {"demo": "tokenizer.decoder"}
+"""The keys and sections in which a new home differs on purpose from one of 0.7.0."""
+
 
 @pytest.fixture
 def recorded(tmp_path, monkeypatch):
@@ -242,7 +246,10 @@ def test_a_command_gives_the_recipe_of_0_7_the_first_time_and_again(recorded, tm
         changed_keys = differing_keys(execute(last, home), case["recipe"])
         # A new home stores only the views and packs that its stages read.
         new = {key for key in changed_keys if STORED_SIZES.search(key)} | NEW_SINCE_0_7
-        assert [key for key in changed_keys if case[state] or key not in new] == []
+        changed_keys = [key for key in changed_keys if case[state] or key not in new]
+        expected = [] if case[state] else CHANGED_SINCE_0_7.get(name, "").split()
+        sections = {next((one for one in expected if is_within(key, one)), key) for key in changed_keys}
+        assert sections == set(expected)
         shutil.rmtree(home)
 
 
