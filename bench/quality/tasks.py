@@ -86,7 +86,7 @@ def score_tasks(
                 verdicts[name.replace("describe", "claims")] = list(itertools.chain(*found))
             print(f"{name}: {sum(verdicts[name]) / count:.2f}", flush=True)
     for suffix in ("", ", control")[: 1 + with_controls]:
-        verdicts[f"edits{suffix}"] = [one for edit in TASKS for one in verdicts[f"{edit}{suffix}"]]
+        verdicts[f"edits{suffix}"] = [one for edit in TASKS for one in verdicts.get(f"{edit}{suffix}", [])]
     return {name: share(own) for name, own in verdicts.items()}
 
 
