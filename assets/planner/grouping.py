@@ -75,9 +75,13 @@ def _count_job_switches(assets: Sequence[JobAsset]) -> dict[str, int]:
     Jobs are compared by their base name, such as `curate_t2i`. The path with the most changes counts.
     """
     kinds = {asset.key: base_job_name(asset) for asset in assets}
+    # The tokenizer's first stage waits for the datasets of the later stages, so that one job trains them all.
+    curated = {asset.key for asset in assets if asset.group.startswith("curation")}
+    later = (asset for asset in assets if asset.key in ("tokenizer/joint", "tokenizer/decoder"))
+    awaited = {"tokenizer/pixel": [key for asset in later for key in asset.inputs if key in curated]}
     parts: dict[str, int] = {}
     for asset in assets:
-        made = [key for key in asset.inputs if key in parts]
+        made = [key for key in (*asset.inputs, *awaited.get(asset.key, ())) if key in parts]
         parts[asset.key] = max((parts[key] + (kinds[key] != kinds[asset.key]) for key in made), default=0)
     return parts
 

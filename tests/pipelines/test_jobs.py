@@ -88,6 +88,12 @@ def test_a_numbered_job_is_only_the_deprecated_name_of_a_job_that_says_what_it_d
         assert jobs[old].hooks
 
 
+def test_one_job_trains_a_tokenizer_whose_decoder_reads_another_family() -> None:
+    jobs = grouped(job_assets(load_recipe(DEMO_RECIPE, ["tokenizer.decoder.extra_families=[edit]"])))
+    assert {"tokenizer/pixel", "tokenizer/decoder"} <= {asset.key for asset in jobs["train_tokenizer"]}
+    assert list(jobs).index("mix_edits") < list(jobs).index("train_tokenizer")
+
+
 def test_a_later_part_with_unknown_work_is_named_after_its_first_asset() -> None:
     assets = [
         replace(asset, key="edit/reviewed") if asset.key == "edit/audited" else asset
