@@ -83,7 +83,7 @@ def main(rank: int, size: int, folder: Path) -> None:
 def _train(world: World, spec: JobSpec[TrainSettings], seen: _Notes) -> None:
     hook = nn.modules.module.register_module_forward_pre_hook(seen.look)
     try:
-        with patch.object(run, "start_engine", seen.start_engine):
+        with patch("nextscale.jobs.train.trainer.start_engine", seen.start_engine):
             problem = run.train(world, task_of(spec))
         assert problem is None, problem
     except _KilledError:
