@@ -99,6 +99,21 @@ def parse_recipe(text: str, path: str) -> Values:
     return parse_with_includes(text, path, read_included(text, path))
 
 
+def locate_key(text: str, path: str, included: Mapping[str, str], key: str) -> str:
+    """Return `path:line` of a dotted key in a recipe's text, or in the included recipe that sets the key.
+
+    Args:
+        included: the result of `read_included`.
+    """
+    node = yaml_model._parse(text, path)[0]
+    if not yaml_model._is_written(node, [*key.split(".")]):
+        # A later include overrides an earlier one.
+        for name, keys in reversed(_parse_includes(text, path).items()):
+            if name in included and any(f"{key}.".startswith(f"{one}.") for one in keys):
+                return locate_key(included[name], f"{name}.yaml", included, key)
+    return f"{path}:{yaml_model._line(node, [*key.split('.')])}"
+
+
 def _override(included: Any, own: Any) -> Any:
     """Merge a file's own values into the included values. A section of another `kind` replaces the whole."""
     if not (isinstance(included, dict) and isinstance(own, dict)):

@@ -23,7 +23,7 @@ from nextscale.jobs.common.models.finetune_defaults import FILE as FINETUNE_FILE
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.defaults import find_default
 from nextscale.jobs.common.recipe.fit_section import FitSection
-from nextscale.jobs.common.recipe.includes import parse_with_includes
+from nextscale.jobs.common.recipe.includes import locate_key, parse_with_includes
 from nextscale.jobs.common.recipe.merge import (
     SET,
     Layer,
@@ -155,11 +155,9 @@ class Draft:
         return anchor_recipe(recipe, self.layers.file.path, self.home, self.stored)
 
     def locate(self, key: str) -> str:
-        """Return `path:line` of a dotted key in the recipe's file."""
+        """Return `path:line` of a dotted key in the recipe's file, or in a file that it includes."""
         file = self.layers.file
-        return (
-            f"{file.path}:{yaml_model._line(yaml_model._parse(file.text, file.path)[0], [*key.split('.')])}"
-        )
+        return locate_key(file.text, file.path, file.included, key)
 
     def _list_chosen_keys(self) -> list[str]:
         """Return the keys that the user has set, except mixture weights that the user left unchanged."""

@@ -7,7 +7,7 @@ import pytest
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.common.recipe import includes, read_recipe
-from nextscale.pipelines.workspace.recipes.drafting import begin
+from nextscale.pipelines.workspace.recipes.drafting import begin, start_draft
 
 OWN = """format: 3
 name: mine
@@ -34,6 +34,17 @@ def test_an_included_recipe_may_include_another(tmp_path):
     keys = "[curation, levels, tokenizer, model, stages]"
     text = f"format: 3\nname: mine\ninclude: {{nextflow: {keys}}}\nsources: {{t2i: {{uri: photos}}}}"
     assert read_recipe(write(tmp_path, text)).curation.edit.max_bad == 0.5
+
+
+def test_a_value_is_traced_to_the_line_of_the_file_that_sets_it(tmp_path):
+    text = "format: 3\nname: mine\ninclude: {nextflow: [curation]}\ncuration: {edit: {met: 0.5}}\n"
+    draft = start_draft(str(tmp_path / "home"), write(tmp_path, text))
+    assert draft.locate("curation.edit.met").endswith("mine.yaml:4")
+    setters = {"curation.t2i.embedding": "nextflow.yaml", "curation.edit.max_bad": "unified-scratch.yaml"}
+    for key, expected in setters.items():
+        name, line = draft.locate(key).split(":")
+        assert name == expected
+        assert f"{key.split('.')[-1]}:" in (includes.SHIPPED / name).read_text().splitlines()[int(line) - 1]
 
 
 @pytest.mark.parametrize(
