@@ -27,7 +27,7 @@ def test_curate_photos(published, tmp_path):
         return {file: file.stat().st_mtime_ns for file in files}
 
     before = scores_and_captions()
-    assert sum(file.suffix == ".json" for file in before) == 10
+    assert sum(file.suffix == ".json" for file in before) == 10 + 4  # The sight test has four answers.
     reader.follow(5)
     assert scores_and_captions() == before
     reader.follow(6)

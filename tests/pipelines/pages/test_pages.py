@@ -325,7 +325,7 @@ def test_a_record_is_forgotten_and_tensorboard_opens(
             details=lambda: visitor.read("/"),
         )
         assert "has finished." in visitor.read("/")
-        assert [visitor.get(picture).status_code for picture in pictures] == [404] * 5
+        assert [visitor.get(picture).status_code for picture in pictures] == [404] * len(pages)
         assert sample in read_forgotten(str(home))
         assert addresses(visitor.read(record), "/(?!static)", "src") == []
         assert (
