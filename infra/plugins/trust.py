@@ -65,8 +65,15 @@ def require_trusted(settings: Any, recipe: str) -> None:
         if not is_trusted(plugin):
             what = f"the home's recipe runs the plug-in {plugin.target}, which you have not run here"
             raise UserError(what, recipe, "If you trust its code, name the recipe once with --recipe")
-    # Renew the markers, so that an edit followed by a move, or the reverse, keeps the plug-in trusted.
-    trust(settings)
+    renew_trust(settings)
+
+
+def renew_trust(settings: Any) -> None:
+    """Mark the trusted plug-ins in the settings again, with their present folder and files.
+
+    A plug-in then stays trusted through an edit followed by a move, or the reverse.
+    """
+    trust([plugin for _, plugin in plugins_in(settings) if is_trusted(plugin)])
 
 
 def _marker_paths(plugin: Plugin) -> list[Path]:

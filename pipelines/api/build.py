@@ -29,6 +29,7 @@ from nextscale.assets.planner.run_graph import group_by_partitioning
 from nextscale.assets.selection import select as selected
 from nextscale.infra.errors import StoppedError, UserError, one_line
 from nextscale.infra.files.full_disk import DiskFullError
+from nextscale.infra.plugins.trust import renew_trust
 from nextscale.infra.system.terminal_text import printable
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.variants_section import BASELINE
@@ -293,6 +294,8 @@ def _build(
         # The recipe is stored only now, because one that cannot even start must not replace the home's.
         if is_own and shared.adopts == "at_start":
             workspace.keep_recipe()
+        # A run that reuses all outputs starts no job, which would renew the markers.
+        renew_trust(project.recipe)
         # This must follow `keep_recipe`, which marks the user's plug-ins as trusted.
         check_plugins_of(project, to_make)
         _print_notes(
