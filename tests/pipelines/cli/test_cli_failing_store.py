@@ -30,7 +30,8 @@ def test_the_second_run_gives_the_catalogue_of_a_healthy_store(nextscale, monkey
             stores.objects[f"texts/{file}.parquet"] = buffer.getvalue()
         healthy = catalogue(run("healthy"))
         assert pq.read_table(io.BytesIO(healthy))["status"].to_pylist() == ["kept"] * 1000
-        stores.fault, stores.failing = "expired", stores.requests - 1
+        # The last request for a file only checks its version, so the fault must start before the last read.
+        stores.fault, stores.failing = "expired", stores.requests // 2
         failed = run("home")
         assert failed.returncode == 1
         assert "the credentials have expired" in failed.stderr.splitlines()[-1]
