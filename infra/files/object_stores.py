@@ -178,4 +178,7 @@ def explain(uri: str, error: BaseException) -> UserError:
 def _advise_on_unknown_error(scheme: str, text: str) -> str:
     if scheme == "s3" and "checksum" in text.lower():
         return f"Set {' and '.join(f'AWS_{name.upper()}' for name in _CHECKSUMS)} to when_required"
+    # The answer to a HEAD request has no body, in which S3 would name the reason.
+    if scheme == "s3" and "(400) when calling the Head" in text:
+        return "Check whether the credentials have expired, and the region. Then run again; nothing is lost"
     return "Run the command again when the store works; nothing is lost"
