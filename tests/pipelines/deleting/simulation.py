@@ -407,6 +407,13 @@ class Simulation:
             self.just_killed = record if is_known else None
         elif done.returncode == 0 or (done.returncode == 1 and "could not be repacked" in done.stderr):
             record.may_be_purged = record.is_purged = True
+        elif done.returncode == 1 and "unused frames of the clip" in done.stderr:
+            # The manual states this limit. The remedy that the message gives must complete the purge.
+            record.may_be_purged = True
+            self.reach_all_sources()
+            self.curate()
+            self.require_success("purge", self.call(*arguments[:-1], record.name))
+            record.is_purged = True
         elif "no such sample or record" not in done.stderr:
             record.may_be_purged = True
             self.require_success("purge", done)
