@@ -14,6 +14,7 @@ from functools import partial
 from pathlib import Path
 
 import dagster as dg
+import numpy as np
 import pytest
 from made_videos import moving
 from tests.pipelines.inbox import add_images, encode_image, read_captions, read_documents, start_project
@@ -248,7 +249,10 @@ def write_all_families(root: Path) -> list[str]:
         dialogues.append({"id": name, "image": name, "conversations": turns})
         words = " ".join("".join(rng.choices("abcdefgh", k=5)) for _ in range(60))
         (root / f"text/{number:03d}.jsonl").write_text(json.dumps({"text": f"the and {words}"}))
-        frames = [Frame(n / 10, one) for n, one in enumerate(moving(30, width=96 + 16 * number))]
+        # Each clip has its own background, or the filter would reject it as a duplicate.
+        tiles = np.random.default_rng(number).integers(128, size=(4, 6, 3), dtype=np.uint8)
+        background = tiles.repeat(16, 0).repeat(16, 1)
+        frames = [Frame(n / 10, one // 2 + background) for n, one in enumerate(moving(30))]
         (root / f"video/{number:03d}.mp4").write_bytes(encode(frames, 10))
         (root / f"video/{number:03d}.txt").write_text(f"a dog with number {number}")
     (root / "thinking/list.jsonl").write_text("\n".join(map(json.dumps, triplets)))
@@ -281,7 +285,6 @@ VICTIMS = {
     "subject/embedded": "subject/dogs/011.png",
     "subject/confirmed": "subject/dogs/012.png",
     "edit/scored": "edit/control/000.png",
-    "edit/judged": "edit/target/001.png",
     "edit/audited": "edit/target/002.png",
     "thinking/triplets": "thinking/001.png",
     "understanding/checked": "understanding/000.png",
@@ -292,7 +295,10 @@ VICTIMS = {
     "text/scored": "text/000.jsonl",
     "text/mixed": "text/001.jsonl",
 }
-"""For every stage that reads the source: the file that is spoilt just before it starts."""
+"""For every stage that reads the source: the file that is spoilt just before it starts.
+
+Without a VLM, `edit/judged` uses only the stored measures.
+"""
 
 
 @pytest.mark.chaos
