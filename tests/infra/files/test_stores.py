@@ -113,5 +113,5 @@ def test_a_store_that_rejects_newer_checksums_works_unless_they_are_asked_for(st
 
 def test_expired_credentials_are_suggested_although_s3_gives_no_reason_for_a_head_request(stores):
     stores.fault = "expired"
-    with pytest.raises(UserError, match="Bad Request.*whether the credentials have expired"):
+    with pytest.raises(UserError, match=r"Bad Request.*whether the credentials have expired"):
         storage.file_info(f"{ROOTS['s3']}/settings.txt")
