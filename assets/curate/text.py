@@ -79,7 +79,12 @@ def _mixture(output: Published) -> Verdict:
     longest rejected text would not fit into it.
     """
     lengths: dict[str, dict[str, list[int]]] = {}
-    for row in output.catalogue().select(["subset", "status", "reason", "characters"]).to_pylist():
+    catalogue = output.catalogue()
+    # The catalogue of an empty source has only the columns that all stages share.
+    rows = (
+        catalogue.select(["subset", "status", "reason", "characters"]).to_pylist() if len(catalogue) else []
+    )
+    for row in rows:
         if row["status"] == "kept" or row["reason"] == "over_quota":
             own = lengths.setdefault(row["subset"].split("/")[0], {"kept": [], "rejected": []})
             own[row["status"]].append(row["characters"])
