@@ -161,7 +161,8 @@ def test_the_example_runs_with_its_executors(example, instance):
     assert launch("small_bring_up_to_date", run_config=config) == {os.getpid()}
     example["defs"].resolve_sensor_def("large_discover")(dg.build_sensor_context(instance))
     steps = launch("mine", tags={"dagster/partition": DROP})
-    assert len(steps - {os.getpid()}) == 2, "ours work under the user's executor, too"
+    # The last step checks that the assets are up to date.
+    assert len(steps - {os.getpid()}) == len(FIRST_STAGES) + 1, "ours work under the user's executor, too"
     assert os.getpid() not in launch("report")
 
 

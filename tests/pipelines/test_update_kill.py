@@ -39,7 +39,8 @@ def test_a_kill_during_an_update_changes_no_byte(tmp_path):
 
     home, photos = tmp_path / "killed", tmp_path / "photos"
     add_images(photos, *range(1, 9))
-    finish(home, ("run", *RECIPE, "--set=sources.t2i.shard_records=64", "--set=tokens.min_psnr=0"))
+    settings = ("sources.edit=null", "sources.web=null", "sources.t2i.shard_records=64", "tokens.min_psnr=0")
+    finish(home, ("run", *RECIPE, *(f"--set={one}" for one in settings)))
     undisturbed = shutil.copytree(home, tmp_path / "undisturbed", symlinks=True)
     add_images(photos, 0)
     (photos / "004.png").write_bytes(b"damaged")

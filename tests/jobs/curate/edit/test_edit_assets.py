@@ -99,4 +99,5 @@ def test_a_walk_over_two_drops_passes_every_check(ray_session: None, tmp_path: P
         assert all(result.reused for result in again)
     mixed = read_manifest(results[-1].folder)
     assert mixed.counts.total == sum(r.counts.kept for r in results if r.asset == "edit/audited")
-    assert len({task["kept"] for task in mixed.metadata["tasks"].values()}) == 1
+    weights = wanted.curation.edit.target
+    assert len({task["kept"] / weights[name] for name, task in mixed.metadata["tasks"].items()}) == 1
