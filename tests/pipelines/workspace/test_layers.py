@@ -91,7 +91,10 @@ def test_setting_a_key_to_its_value_changes_nothing(name, count):
 @pytest.mark.chaos
 @pytest.mark.parametrize("command", [*FITTED, ("finetune", "sources.t2i=null", VIDEOS)], ids=" ".join)
 def test_no_key_of_a_fitted_recipe_changes_anything_when_set_to_its_value(command):
-    assert find_keys_that_change_something(command[0], command[1:], 10_000) == {}
+    # A weight of the default mixture counts as chosen. Changing that would make such homes train again.
+    chosen = {"stages.finetune.mixture.t2i": {"stages.finetune.readings.rebalance": False}}
+    found = find_keys_that_change_something(command[0], command[1:], 10_000)
+    assert found == (chosen if FLOWERS in command else {})
 
 
 def test_that_check_notices_a_recipe_whose_format_loses_defaults(tmp_path):
