@@ -5,6 +5,7 @@ import asyncio
 import pytest
 from starlette.requests import Request
 from starlette.responses import StreamingResponse
+from tests.waiting import DEADLINE_SECONDS
 
 from nextscale.pipelines.pages.generate.resumable import MAX_RECORDINGS, ResumableResponses
 
@@ -24,7 +25,7 @@ class Server:
 
         async def stream():
             yield body
-            await self.gate.wait()
+            await asyncio.wait_for(self.gate.wait(), DEADLINE_SECONDS)
             self.finished += 1
             yield b"!"
 
@@ -37,7 +38,7 @@ class Server:
         async def receive():
             if unsent:
                 return unsent.pop()
-            await left.wait()
+            await asyncio.wait_for(left.wait(), DEADLINE_SECONDS)
             return {"type": "http.disconnect"}
 
         async def send(message):
@@ -51,7 +52,7 @@ class Server:
             "headers": [(b"idempotency-key", key.encode())] * bool(key),
         }
         call = asyncio.create_task(self.app(scope, receive, send))
-        await (left.wait() if leaves else call)
+        await (asyncio.wait_for(left.wait(), DEADLINE_SECONDS) if leaves else call)
         await settle()
         return b"".join(chunks)
 
