@@ -60,6 +60,7 @@ def only_reading(home: Path) -> Iterator[None]:
 def say(monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], home: Path) -> Say:
     """The command line in this process: its code and what it says."""
     monkeypatch.setenv("NEXTSCALE_HOME", str(home))
+    monkeypatch.chdir(home.parent)  # The other user may be unable to enter the checkout.
 
     def call(*arguments: str) -> tuple[int, str, str]:
         monkeypatch.setattr(sys, "argv", ["nextscale", *arguments])
