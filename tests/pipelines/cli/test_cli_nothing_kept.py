@@ -45,7 +45,7 @@ def test_from_nothing_kept_to_a_warning(ray_session, tmp_path, monkeypatch, caps
     assert (
         "t2i/filtered [t2i-0001]: check keeps_records failed: kept none of its 2 records in 2 drops" in line
     )
-    assert re.match(r"stopped after \d+ new outputs, up to t2i/\w+;", said.splitlines()[-3])
+    assert said.splitlines()[-3].startswith("stopped after 7 new outputs, up to t2i/captioned;")
     (failed,) = shown("keeps_records")
     assert failed.severity == dg.AssetCheckSeverity.ERROR
     assert failed.description in line
