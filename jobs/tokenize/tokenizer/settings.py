@@ -81,9 +81,10 @@ class TokenizerStage(Section):
     `builtin/joint` and `builtin/decoder` come with this package.
     """
     extra_families: list[Family] = Field(default=[], exclude_if=not_)
-    """The families whose curated images the stage trains on too, besides those of `t2i`, such as `[edit]`.
+    """More data families, such as `[edit]`, on whose images this tokenizer stage trains in addition to `t2i`.
 
-    Set it if they show colours or styles that `t2i` lacks. A family that the recipe does not have is ignored.
+    Add a family if its images have colours or styles that `t2i` lacks. A family that the recipe does not have
+    is ignored.
     """
 
 
