@@ -1,12 +1,14 @@
 """Make the very small project of a release that `test_homes.py` opens: `make record-release` runs this.
 
-In `home`, the release runs `recipe.yaml` and generates an image. In `shared-home`, it trains on photos and
-pages with two workers, while the data changes and the home is cleaned. The archives of earlier releases keep
-the formats that have not changed since, so a new archive needs only a home for each new format.
+In `home`, the release runs `recipe.yaml` and generates an image. In `nextflow-home`, it trains the recipe
+`nextflow` with a VLM's captions, after a purge and a correction. That home also has a named trial and a
+queue. The archives of earlier releases keep the formats that have not changed since, so a new archive needs
+only a home for each new format.
 
 The project is stored as `<version>.tar.xz` beside this file. Never make an archive again with newer code.
 """
 
+import json
 import lzma
 import os
 import random
@@ -16,19 +18,25 @@ import sqlite3
 import subprocess
 import sys
 import tarfile
+import zlib
 from contextlib import closing
 from fnmatch import fnmatch
 from pathlib import Path
 
 import torch
-from autoencoders import save_autoencoder
-from old_homes import CORRECTED_TEXT, PROMPT, SHARED, SHIPPED_FILE, WEIGHTS
+from old_homes import CORRECTED_TEXT, NEXTFLOW_COMMAND, PROMPT, SHIPPED_FILE, TRIAL, WEIGHTS
 from PIL import Image, ImageDraw
-from tests.jobs.web_pages import make_image, make_text, write_files
+from tests.jobs.common.vlm.server import VlmServer
+from tests.nextflow_inputs import STAGES, write_nextflow_inputs
+from tests.unified_inputs import as_options, name_sources
 from transformers import Qwen2Config, Qwen2ForCausalLM
 
 from nextscale import Project, __version__
+from nextscale.assets.home.history.recipes import recipe_id
 from nextscale.infra.files import storage
+from nextscale.pipelines.pages.training.launch_queue import LaunchQueue
+from nextscale.pipelines.pages.training.launch_request import Hyperparameters, LaunchRequest
+from nextscale.pipelines.workspace.home import resume
 
 HERE = Path(__file__).parent
 COMMAND = str(Path(sys.executable).with_name("nextscale"))
@@ -39,8 +47,13 @@ COLOURS = ("red", "green", "blue", "orange")
 MODIFIED = 1_700_000_000
 """Of all inputs, in whole seconds, which archives keep exactly."""
 
-LARGE = ("*/history/runs/*-*.db", "./home/checkpoints/alignment/*/checkpoints")
-"""Left out to keep the archive small: the logs of single runs, and one checkpoint."""
+LARGE = (
+    "*/history/runs/*-*.db",
+    "./home/checkpoints/alignment/*/checkpoints",
+    "./nextflow-home/checkpoints/[acps]*/*/checkpoints",
+    "./nextflow-home/*/pictures",
+)
+"""Left out to keep the archive small: the logs of single runs, previews, and some checkpoints."""
 MAX_BYTES = 5_000_000
 
 
@@ -62,57 +75,49 @@ def write_inputs() -> None:
     shutil.copy(HERE / "recipe.yaml", PROJECT)
 
 
-def fix_modification_times(folder: Path, seconds: int = MODIFIED) -> None:
+def fix_modification_times(folder: Path) -> None:
     for path in folder.rglob("*"):
-        if path.stat().st_mtime != seconds:  # Setting it again would change the file's ctime.
-            os.utime(path, (seconds, seconds))
+        os.utime(path, (MODIFIED, MODIFIED))
 
 
 def call(*arguments: str) -> None:
     subprocess.run([COMMAND, *arguments], cwd=PROJECT, check=True)
 
 
-def write_photos(numbers: range) -> None:
-    for n in numbers:
-        write_files(
-            PROJECT / "shared/photos", {f"{n:02}.png": make_image(200 + n), f"{n:02}.txt": f"rose {n}"}
-        )
+def make_nextflow_home(vlm: VlmServer) -> None:
+    """Leave a home of `nextflow` with cached VLM answers, a takedown, a correction, a trial and a queue."""
+    home, data = "--home=nextflow-home", PROJECT / "nextflow"
+    overrides = write_nextflow_inputs(data) | name_sources(data, "t2i", "edit", "video")
+    overrides |= {
+        "vlm": {
+            "kind": "openai",
+            "base_url": vlm.url,
+            "model": vlm.model,
+            "api_key": None,
+            "test_sight": False,
+        }
+    }
+    overrides |= {f"stages.{stage}.steps": 2 for stage in STAGES}
+    for unused in ("subjects", "texts", "dialogues"):
+        shutil.rmtree(data / unused)
+    arguments = [one.replace(str(PROJECT), ".") for one in as_options(overrides)]
+    arguments = [home, "--recipe=nextflow", *arguments]
+    (PROJECT / NEXTFLOW_COMMAND).write_text(json.dumps(arguments, indent=1))
+    fix_modification_times(data)
 
+    call("run", *arguments, "--select=t2i/captioned,video/interleaved")
+    call("forget", "nextflow/videos/2.mp4", "--purge", "--yes", home)
+    project = Project(home=PROJECT / "nextflow-home")
+    project.correct([{"record": "roses/0.png", "text": CORRECTED_TEXT}])
+    call("run", home, "--name=first")
+    call("run", home, "--experiment", "--name=trial", "--select=training/sft", f"--set={TRIAL}")
+    for name in ("first", "trial"):
+        call("generate", "roses", f"--model={name}", "-o", f"{name}.png", home)
 
-def make_shared_home() -> None:
-    """Leave a home with every state of shared images that updates and `clean` can produce."""
-    home, data, photos = SHARED[0], PROJECT / "shared", PROJECT / "shared/photos"
-
-    def update(*arguments: str, modified: int = MODIFIED) -> None:
-        fix_modification_times(data, modified)
-        call("run", *arguments)
-        call("clean", "--yes", home)
-
-    save_autoencoder(PROJECT / "autoencoder")
-    write_photos(range(16))
-    for n in range(4):
-        page = f"{make_text(n, 12)}\n\n![]({n}a.png)\n\n{make_text(100 + n, 12)}\n\n![]({n}b.png)\n"
-        write_files(data / "pages", {f"{n}.md": page, f"{n}a.png": n, f"{n}b.png": 100 + n})
-    update(*SHARED, "--select=t2i/captioned,web/interleaved")
-    call("forget", "shared/pages/2a.png", "--purge", "--yes", home)
-    call("run", home, "--select=t2i/captioned,web/interleaved")
-    Project(home=PROJECT / "shared-home").correct(
-        [{"record": "1.md#piece=1", "segment": 1, "text": CORRECTED_TEXT}], "web"
-    )
-
-    # One tar keeps an unused photo, and another is rewritten without three of its four photos.
-    for path in (one for n in (3, 5, 6, 7) for one in photos.glob(f"{n:02}.*")):
-        path.unlink()
-    update(home, "--name=first")
-    Project(home=PROJECT / "shared-home").adopt("first", keep_settings=True)
-    call("generate", "rose", "-o", "shared.png", home)
-    call("export", "-o", "shared-exported", home)
-
-    # New file dates, and then a new caption and new photos, make the model stale.
-    update(home, "--select=t2i/captioned", modified=MODIFIED + 1)
-    (photos / "02.txt").write_text("a rose in the rain")
-    write_photos(range(20, 28))
-    update(home, "--select=t2i/captioned", modified=MODIFIED + 1)
+    queue = LaunchQueue(project.home, start=None, is_busy=lambda: True)
+    recipe, given = recipe_id(resume(project.home).recipe), Hyperparameters(steps=3)
+    train = LaunchRequest(action="train", target="sft", recipe=recipe, given=given, evaluates=False)
+    queue.submit([train, LaunchRequest(action="evaluate", target="first, trial")])
 
 
 def main() -> None:
@@ -120,7 +125,8 @@ def main() -> None:
     fix_modification_times(PROJECT)
     call("run", "--recipe", "recipe.yaml", "--home", "home")
     call("generate", PROMPT, "--n", "1", "-o", "generated.png", "--home", "home")
-    make_shared_home()
+    with VlmServer(lambda seen: f"A flower with {zlib.crc32(b''.join(seen.pictures)) % 1000} petals.") as vlm:
+        make_nextflow_home(vlm)
     remove_previews_from_history()
     store(HERE / f"{__version__}.tar.xz")
     shutil.rmtree(PROJECT)

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from nextscale.pipelines.cli.main import app
 
-RELEASES = ("0.1.0", "0.1.1", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0")
+RELEASES = ("0.1.0", "0.1.1", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0")
 RECIPE = ("--recipe", "recipe.yaml")
 PROMPT = "a red circle"
 
@@ -89,6 +89,11 @@ SHARED = (
     "--set=stages.pretrain.packs_per_step=2",
     "--set=stages.pretrain.optimizer=adamw",
 )
+
+NEXTFLOW_COMMAND = "nextflow/arguments.json"
+"""The file of a project that has the arguments with which its release ran `nextflow`."""
+TRIAL = "stages.sft.learning_rate=0.01"
+"""The setting of the model `trial` in `nextflow-home`."""
 
 WEIGHTS = Path(__file__).parents[2] / "model/weights"
 SHIPPED_FILE = "nextscale.shipped"
