@@ -1,34 +1,35 @@
-"""Describe what programs can depend on, and compare it with the record of the last release.
+"""Record what the user docs of a release show, and find what has stopped working since.
 
-An interface maps each name (a function, a command, a recipe section, a route, ...) to its parameters, written
-as in Python: `["path", "size=64", "*", "seed=0"]`. Run this file to record the interface of a new release.
+A record has one part for each kind of name: commands, recipe keys, Python names and so on. A part maps
+each name to its parameters, written as in Python but without defaults: `["path", "size=", "*", "seed="]`.
+Flags, the keys of a recipe section and the fields of a route are parameters too.
+
+Run this file at the commit of a release to write its record.
 """
 
 from __future__ import annotations
 
 import ast
-import importlib
 import inspect
 import json
+import pkgutil
 import re
-import shutil
 import tempfile
-from collections import defaultdict
 from collections.abc import Iterable, Iterator
-from contextlib import suppress
+from importlib.util import find_spec
+from itertools import takewhile
 from pathlib import Path
 from types import SimpleNamespace
-from typing import Any, Literal, NamedTuple, get_args, get_origin
+from typing import Any, Literal, get_args, get_origin
 
 import dagster as dg
-import griffe
 import typer
 from fastapi import FastAPI
 from pydantic import BaseModel
 from starlette.routing import Mount
 from tests.shipped_recipes import list_required_settings
 
-from nextscale._old_names import find_moved_names, resolve_current_name
+import nextscale
 from nextscale.assets.home.project import Project
 from nextscale.jobs.common.recipe import Recipe, read_recipe
 from nextscale.jobs.generate.serve.deployment import Replica
@@ -37,335 +38,321 @@ from nextscale.pipelines.definitions import build_definitions
 from nextscale.pipelines.pages.app import create_app, open_site
 from nextscale.pipelines.workspace.recipes.drafting import list_shipped_files
 
-RECORD = Path(__file__).with_name("interface.json")
-LAYERS = ("assets", "infra", "jobs", "model", "pipelines")
+ROOT = Path(__file__).parents[2]
 
-Interface = dict[str, list[str]]
+USER_DOCS = ("README.md", "docs/guide/*.md", "docs/reference/*.md", "docs/formats.md", "examples/**/*.*")
+PAGES_OF_OLD_NAMES = ("migrating.md", "upgrading.md")
+
+PYTHON_IN_PROSE = (
+    "nextscale.pipelines.code_location",
+    "nextscale.pipelines.definitions",
+    "nextscale.jobs.common.formats.schemas.DocumentTokens.view",
+    "nextscale.model.transformer.network.decoder.Decoder.set_compilation",
+)
+ROUTES_IN_PROSE = ("up: GET /", "serve: GET /health")
+RESULT_CLASSES = (
+    "nextscale.jobs.common.formats.schemas.DocumentTokens",
+    "nextscale.jobs.common.formats.schemas.SegmentTokens",
+    "nextscale.jobs.common.vlm.question.Reply",
+    "nextscale.jobs.common.vlm.question.Vlm",
+    "nextscale.jobs.evaluate.judges.EncoderJudge",
+    "nextscale.jobs.generate.output_files.Generation",
+    "nextscale.model.text.TextTokenizer",
+    "nextscale.model.transformer.loss.LossReport",
+    "nextscale.model.transformer.sequence.layout.SupervisedPositions",
+)
+"""The classes whose members the examples use without importing the class."""
+
+Names = dict[str, list[str]]
 Entries = Iterator[tuple[str, list[str]]]
 
-
-def breaks(old: Interface, new: Interface) -> list[str]:
-    """One line for each change that can break a program written against `old`."""
-    found = []
-    for name, parameters in old.items():
-        if name not in new:
-            found.append(f"{name} was removed")
-        else:
-            found += [f"{name}: {change}" for change in _changes(_parse(parameters), _parse(new[name]))]
-    return found
+_PARAMETER_NAMES = {"python": "{}({})", "recipe keys": "{}.{}"}
 
 
-class _Parameter(NamedTuple):
-    position: int | None
-    default: str | None
+def find_breaks(part: str, recorded: Names, current: Names) -> dict[str, str]:
+    """Return what has stopped working in one part of a record: each name, with what happened to it."""
+    removed = recorded.keys() - current.keys()
+    breaks = {
+        name: "was removed"
+        for name in removed
+        if not any(name.startswith((f"{parent}.", f"{parent}:")) for parent in removed)
+    }
+    for name in recorded.keys() - removed:
+        for parameter, change in _compare_parameters(recorded[name], current[name]):
+            breaks[_PARAMETER_NAMES.get(part, "{} {}").format(name, parameter)] = change
+    # A changelog names a recipe key as a user writes it, without the root and the kind of its section.
+    return {re.sub(r"^recipe\.|\[[\w-]+\](?=[.:])", "", name): change for name, change in breaks.items()}
 
 
-def _parse(parameters: list[str]) -> dict[str, _Parameter]:
-    found, positional = {}, True
-    for position, parameter in enumerate(parameters):
-        name, optional, default = parameter.partition("=")
-        if name.startswith("*"):
-            positional, optional = False, "="
-        if name != "*":
-            found[name] = _Parameter(position if positional else None, default if optional else None)
-    return found
+def _compare_parameters(recorded: list[str], current: list[str]) -> Iterator[tuple[str, str]]:
+    before, now = ([one.rstrip("=") for one in names] for names in (recorded, current))
+    for position, name in enumerate(before):
+        if name != "*" and name not in now:
+            yield name, "was removed"
+        elif "*" not in before[: position + 1] and (now.index(name) != position or "*" in now[:position]):
+            yield name, f"is no longer argument {position + 1}"
+    required = (name for name in current if name != "*" and not name.endswith("="))
+    yield from ((name, "is now required") for name in required if name not in recorded)
 
 
-def _changes(old: dict[str, _Parameter], new: dict[str, _Parameter]) -> Iterator[str]:
-    # A parameter with a leading underscore is passed by position, so its name may change.
-    private = {one.position: name for name, one in old.items() if name[0] == "_" and one.position is not None}
-    new = {private.get(one.position, name): one for name, one in new.items()}
-    for name, before in old.items():
-        if (now := new.get(name)) is None:
-            yield f"{name} was removed"
-        elif before.default not in (None, now.default):
-            yield f"the default of {name} changed from {before.default} to {now.default or 'no default'}"
-        elif before.position not in (None, now.position):
-            yield f"{name} is no longer argument {before.position + 1}"
-    yield from (
-        f"{name} is new and required" for name in new if name not in old and new[name].default is None
-    )
+def list_upgrade_names(changelog: str, release: str) -> set[str]:
+    """Return the names in backticks below the `### Upgrade steps` of every release after `release`."""
+    names: set[str] = set()
+    for section in re.split(r"^## ", changelog, flags=re.MULTILINE)[1:]:
+        version = re.search(r"\d+\.\d+\.\d+", section.partition("\n")[0])
+        if version and _parse_version(version[0]) > _parse_version(release):
+            prose = re.sub(r"```.*?```", "", section, flags=re.DOTALL)
+            for steps in re.findall(r"^### Upgrade steps$(.*?)(?=^### |\Z)", prose, re.MULTILINE | re.DOTALL):
+                names.update(" ".join(name.split()) for name in re.findall(r"`([^`]+)`", steps))
+    return names
 
 
-def _written(name: str, default: object, required: bool) -> str:
-    return name if required else f"{name}={default}"
+def _parse_version(version: str) -> list[int]:
+    return [int(number) for number in version.split(".")]
 
 
-def copy_source(folder: Path) -> Path:
-    """Put the Python files of the imported `nextscale` into one folder, as they are in a wheel."""
-    package = folder / "nextscale"
-    others = shutil.ignore_patterns("__pycache__", "*.safetensors", "*.json")
-    for layer in LAYERS:
-        (source,) = importlib.import_module(f"nextscale.{layer}").__path__
-        shutil.copytree(source, package / layer, ignore=others)
-    shutil.copy(importlib.import_module("nextscale").__file__, package)
-    return package
+def _format_parameter(name: str, required: bool) -> str:
+    return name if required else f"{name}="
 
 
-def python_names(package: Path, also: Iterable[str] = ()) -> Interface:
-    """Public modules, classes, functions and attributes, read from the source without importing it.
-
-    Args:
-        package: its folder.
-        also: names that count even if their module only imports them, as it does after a move.
-    """
-    root = _load(package)
-    found = dict(_members(root, root.name))
-    for name in sorted(also):
-        if name not in found:
-            with suppress(KeyError, griffe.AliasResolutionError):
-                found |= _members(root.modules_collection[_forwarded(name)], name)
-    return found
-
-
-def offered_names(package: Path, recorded: Interface) -> Interface:
-    """What earlier releases offered, and what the API reference has: `__all__`, with its members.
-
-    Any other name is private, even without an underscore, and so is a new parameter of it.
-    """
-    root, offered = _load(package), dict(recorded)
-    for name in root.exports:
-        offered.update(_members(root[name], f"{root.name}.{name}"))
-    return offered
-
-
-def _load(package: Path) -> Any:
-    extensions = griffe.load_extensions(_Unpack())
-    return griffe.load(
-        package.name, search_paths=[package.parent], try_relative_path=False, extensions=extensions
-    )
-
-
-def _forwarded(name: str) -> str:
-    """Where a name is, if it or its whole module has moved; `test_old_names.py` imports those."""
-    parent, _, child = name.rpartition(".")
-    if not parent.startswith("nextscale."):
-        return name
-    parent = _forwarded(parent)
-    if home := find_moved_names(parent).get(child):
-        return _forwarded(f"{home}.{child}")
-    return resolve_current_name(f"{parent}.{child}")
-
-
-class _Unpack(griffe.Extension):
-    """griffe skips `a, b = 1, 2`; this rewrites it as one assignment for each name."""
-
-    def on_module_node(self, *, node: Any, **_: Any) -> None:
-        self._rewrite(node)
-
-    def _rewrite(self, node: Any) -> None:
-        body = []
-        for line in node.body:
-            if isinstance(line, ast.ClassDef) or getattr(line, "name", None) == "__init__":
-                self._rewrite(line)
-            if isinstance(line, ast.Assign) and isinstance(line.targets[0], ast.Tuple):
-                targets, values = line.targets[0].elts, getattr(line.value, "elts", ())
-                values = values if len(values) == len(targets) else [line.value] * len(targets)
-                pairs = zip(targets, values, strict=True)
-                body += [ast.copy_location(ast.Assign([target], value), line) for target, value in pairs]
-            else:
-                body.append(line)
-        node.body = body
-
-
-def _members(thing: Any, path: str) -> Entries:
-    if thing.is_alias:
-        thing = thing.final_target
-    if thing.is_attribute and (renamed := thing.parent.classes.get(str(thing.value))):
-        thing = renamed  # The earlier name of a class, as in `Old = New`.
-    fields = _fields(thing) if thing.is_class else {}
-    yield path, _signature(thing, fields)
-    if thing.is_module or thing.is_class:
-        for name, member in thing.all_members.items():
-            if member.is_public and not name.startswith("_") and name not in {*fields, "model_config"}:
-                yield from _members(member, f"{path}.{name}")
-
-
-def _bases(cls: Any) -> set[str]:
-    return {str(base) for one in (cls, *cls.mro()) for base in one.bases}
-
-
-def _fields(cls: Any) -> dict[str, str]:
-    """The fields of a pydantic model or a named tuple, as parameters; griffe itself knows dataclasses."""
-    if not _bases(cls) & {"BaseModel", "NamedTuple"}:
-        return {}
+def describe_commands(app: typer.Typer = command_line) -> Names:
+    """Return every command with its arguments and with each spelling of its flags."""
+    root: Any = typer.main.get_command(app)
+    commands = {"nextscale": root} | {f"nextscale {name}": one for name, one in root.commands.items()}
     found = {}
-    for owner in reversed([cls, *cls.mro()]):
-        for name, field in owner.members.items():
-            is_field = field.is_attribute and "instance-attribute" in field.labels and field.annotation
-            if is_field and "property" not in field.labels and not name.startswith("_"):
-                default = _default(field.value, cls)
-                found[name] = _written(name, default, default is None)
+    for name, command in commands.items():
+        arguments = [one for one in command.params if one.param_type_name == "argument"]
+        flags = [one for one in command.params if one not in arguments]
+        found[name] = [
+            *(_format_parameter(one.name.upper(), one.required) for one in arguments),
+            "*",
+            *(
+                _format_parameter(flag, one.required)
+                for one in flags
+                for flag in one.opts + one.secondary_opts
+            ),
+        ]
     return found
 
 
-def _signature(thing: Any, fields: dict[str, str]) -> list[str]:
-    if fields:
-        return ["*"] * ("BaseModel" in _bases(thing)) + list(fields.values())
-    if not (thing.is_function or thing.is_class):
-        return []
-    found: list[str] = []
-    for one in thing.parameters:
-        stars = {"variadic positional": "*", "variadic keyword": "**"}.get(one.kind.value)
-        if one.kind.value == "keyword-only" and not any(before.startswith("*") for before in found):
-            found.append("*")
-        if one.name not in ("self", "cls"):
-            default = _default(one.default, thing)
-            found.append(stars + one.name if stars else _written(one.name, default, default is None))
-    return found
+def describe_recipe_keys(recipe: type[BaseModel] = Recipe) -> Names:
+    """Return each section of a recipe with its keys, and each choice of a key as `path: choice`."""
+    return dict(_describe_section(recipe, "recipe", ()))
 
 
-def _default(value: Any, owner: Any) -> str | None:
-    """A default as source text, with a constant replaced by its value, and `Field(...)` by its default."""
-    if isinstance(value, griffe.ExprName | griffe.ExprAttribute):
-        with suppress(KeyError, AttributeError, griffe.AliasResolutionError):
-            return _default(owner.modules_collection[value.canonical_path].value, owner) or str(value)
-    if isinstance(value, griffe.ExprCall) and str(value.function) == "Field":
-        given = {getattr(one, "name", None): one for one in value.arguments}
-        if "default_factory" in given:
-            return f"{given['default_factory'].value}()"
-        unnamed = (one for one in value.arguments if not isinstance(one, griffe.ExprKeyword))
-        return _default(given["default"].value if "default" in given else next(unnamed, None), owner)
-    return None if value is None else str(value)
-
-
-def commands(app: typer.Typer = command_line) -> Interface:
-    """Commands with their arguments, and each spelling of their flags."""
-    return dict(_commands(typer.main.get_command(app), "nextscale"))
-
-
-def _commands(command: Any, path: str) -> Entries:
-    arguments = [one for one in command.params if one.param_type_name == "argument"]
-    flags = [one for one in command.params if one.param_type_name == "option"]
-    written = [_written(one.name.upper(), repr(one.default), one.required) for one in arguments] + ["*"]
-    for one in flags:
-        written += [_written(flag, repr(one.default), one.required) for flag in one.opts + one.secondary_opts]
-    yield path, written
-    for name, below in getattr(command, "commands", {}).items():
-        yield from _commands(below, f"{path} {name}")
-
-
-def recipe_keys(recipe: type[BaseModel] = Recipe) -> Interface:
-    """Each section, by its path and its `kind`, with its keys; and each value of a key that has choices."""
-    return dict(_section(recipe, "recipe", ()))
-
-
-def _section(section: type[BaseModel], path: str, above: tuple[type, ...]) -> Entries:
-    keys, defaults = ["*"], defaultdict(str)
-    for name, field in section.model_fields.items():
-        key, required = field.alias or name, field.is_required()
-        if not required:  # a default may depend on the keys before it
-            defaults[name] = field.get_default(call_default_factory=True, validated_data=defaults)
-        keys.append(_written(key, json.dumps(defaults[name], default=_plain), required))
-        for option in _options(field.annotation):
+def _describe_section(section: type[BaseModel], path: str, parents: tuple[type, ...]) -> Entries:
+    fields = {field.alias or name: field for name, field in section.model_fields.items()}
+    yield path, ["*", *(_format_parameter(key, field.is_required()) for key, field in fields.items())]
+    for key, field in fields.items():
+        for option in _list_options(field.annotation):
             if not isinstance(option, type):
-                yield from [(f"{path}.{key}: {option}", [])] * (key != "kind")
-            elif option not in (*above, section):  # the parts of a mix are sources again
-                kind = f"[{_kind(option)}]" if _kind(option) else ""
-                yield from _section(option, f"{path}.{key}{kind}", (*above, section))
-    yield path, keys
+                yield f"{path}.{key}: {option}", []
+            elif option not in (*parents, section):  # The parts of a mix are sources again.
+                kind = option.model_fields.get("kind")
+                suffix = f"[{next(_list_options(kind.annotation), 'any')}]" if kind else ""
+                yield from _describe_section(option, f"{path}.{key}{suffix}", (*parents, section))
 
 
-def _options(annotation: Any) -> Iterator[Any]:
-    """The sections and the literal values in a type."""
+def _list_options(annotation: Any) -> Iterator[Any]:
+    """Yield the sections and the literal values in a type."""
     if get_origin(annotation) is Literal:
         yield from get_args(annotation)
     elif isinstance(annotation, type) and issubclass(annotation, BaseModel):
         yield annotation
     else:
         for argument in get_args(annotation):
-            yield from _options(argument)
+            yield from _list_options(argument)
 
 
-def _kind(section: type[BaseModel]) -> str | None:
-    field = section.model_fields.get("kind")
-    return next(_options(field.annotation), None) if field else None
-
-
-def _plain(section: BaseModel) -> dict[str, Any]:
-    """A section that is a default, without the defaults of its own keys: it may gain more of those."""
-    kind = {"kind": section.kind} if hasattr(section, "kind") else {}
-    return kind | section.model_dump(mode="json", exclude_defaults=True)
-
-
-def dagster_names(home: Path) -> Interface:
-    """The assets, checks, jobs, sensors and schedules of each shipped recipe."""
-    found: Interface = {}
+def describe_dagster(home: Path) -> Names:
+    """Return the asset keys, jobs, sensors and schedules of all shipped recipes."""
+    names = []
     for file in list_shipped_files().values():
         project = Project(read_recipe(str(file), list_required_settings(file.stem)), str(home))
         definitions = build_definitions(lambda project=project: project)
-        graph = definitions.resolve_asset_graph()
-        checks = {key.to_user_string(): [] for key in sorted(graph.get_all_asset_keys())}
-        for check in sorted(graph.asset_check_keys):
-            checks[check.asset_key.to_user_string()].append(check.name)
-        names = {f"the checks of asset {key}": names for key, names in checks.items()}
-        for kind in ("jobs", "sensors", "schedules"):
-            names[f"the {kind}"] = sorted(one.name for one in getattr(definitions, kind))
-        # As optional keywords: their order does not matter, and more may come.
-        found |= {f"{file.name}, {what}": ["*", *(f"{one}=" for one in names[what])] for what in names}
-    return found
+        names += [key.to_user_string() for key in definitions.resolve_asset_graph().get_all_asset_keys()]
+        names += [job.name for job in definitions.jobs if " is deprecated" not in (job.description or "")]
+        names += [one.name for one in (*definitions.sensors, *definitions.schedules)]
+    return {name: [] for name in names}
 
 
-def routes(home: Path) -> Interface:
-    """The routes of `nextscale up` and `nextscale serve`, with their parameters and the fields of bodies."""
+def describe_routes(home: Path) -> Names:
+    """Return the routes of `nextscale up` and `nextscale serve`, with their parameters and body fields."""
     with dg.DagsterInstance.ephemeral() as instance, open_site(str(home), instance) as site:
-        pages = inspect.getclosurevars(create_app(site)).nonlocals["app"]
+        web_ui = inspect.getclosurevars(create_app(site)).nonlocals["app"]
     serve = Replica.__serve_build_asgi_app__(SimpleNamespace(_token=""))
-    return dict([*_routes(pages, "up", ""), *_routes(serve, "serve", "")])
+    return dict([*_describe_app(web_ui, "up", ""), *_describe_app(serve, "serve", "")])
 
 
-def _routes(app: FastAPI, server: str, prefix: str) -> Entries:
-    described = app.openapi()
-    for path, methods in described["paths"].items():
+def _describe_app(app: FastAPI, server: str, prefix: str) -> Entries:
+    openapi = app.openapi()
+    for path, methods in openapi["paths"].items():
         for method, route in methods.items():
-            given = route.get("parameters", [])
-            fields = {one["name"]: one["schema"] for one in given}
-            required = {one["name"] for one in given if one["required"]}
+            fields = {one["name"]: one["required"] for one in route.get("parameters", [])}
             for body in route.get("requestBody", {}).get("content", {}).values():
-                schema = described["components"]["schemas"][body["schema"]["$ref"].rpartition("/")[2]]
-                fields |= schema["properties"]
-                required.update(schema.get("required", ()))
-            written = [_written(k, json.dumps(v.get("default")), k in required) for k, v in fields.items()]
-            yield f"{server}: {method.upper()} {prefix}{path}", ["*", *written]
+                schema = openapi["components"]["schemas"][body["schema"]["$ref"].rpartition("/")[2]]
+                fields |= {name: name in schema.get("required", ()) for name in schema["properties"]}
+            parameters = [_format_parameter(*field) for field in fields.items()]
+            yield f"{server}: {method.upper()} {prefix}{path}", ["*", *parameters]
     for mount in app.routes:
-        if isinstance(mount, Mount):
-            yield f"{server}: {prefix}{mount.path}", []
-            if isinstance(mount.app, FastAPI):
-                yield from _routes(mount.app, server, prefix + mount.path)
+        if isinstance(mount, Mount) and isinstance(mount.app, FastAPI):
+            yield from _describe_app(mount.app, server, prefix + mount.path)
 
 
-def job_names(package: Path) -> Interface:
-    """The names that `nextscale.jobs.main --job` takes: every function `run(spec, ...)` in `jobs/`."""
-    found: Interface = {}
-    for file in (package / "jobs").rglob("*.py"):
-        if re.search(r"^def run\(\s*spec\b", file.read_text(encoding="utf-8"), re.MULTILINE):
-            found[".".join(["nextscale", *file.relative_to(package).with_suffix("").parts]) + ":run"] = []
+def describe_python(names: Iterable[str]) -> Names:
+    """Return the parameters of each Python name, and leave out the names that do not exist."""
+    found = {}
+    for name in names:
+        parent, _, member = name.rpartition(".")
+        if _is_module(name):
+            found[name] = []
+        elif (value := _resolve(name)) is not None:
+            found[name] = _list_parameters(value)
+        elif member in _list_members(_resolve(parent)):
+            found[name] = []
     return found
 
 
-def read_record() -> dict[str, Interface]:
-    """The interface of the last release, part by part."""
-    return json.loads(RECORD.read_text(encoding="utf-8"))
+def _is_module(name: str) -> bool:
+    """Return whether a module exists. It is not imported, because the code location patches Dagster."""
+    try:
+        return find_spec(name) is not None
+    except ImportError:
+        return False
+
+
+def _resolve(name: str) -> Any:
+    try:
+        return pkgutil.resolve_name(name)
+    except (AttributeError, ImportError):
+        return None
+
+
+def _list_members(value: Any) -> set[str]:
+    """Return the public members of a class that this project defines, including those of its instances."""
+    names = set(getattr(value, "__optional_keys__", ()))
+    for base in getattr(value, "__mro__", ()):
+        if base.__module__.startswith("nextscale."):
+            names |= {*vars(base), *inspect.get_annotations(base)}
+            names |= set(re.findall(r"self\.(\w+)(?=[^=\n(]* = )", inspect.getsource(base)))
+    return {name for name in names if not name.startswith("_")}
+
+
+def _list_parameters(value: Any) -> list[str]:
+    try:
+        parameters = inspect.signature(value).parameters.values()
+    except (TypeError, ValueError):  # The value is not callable, or is a builtin.
+        return []
+    found: list[str] = []
+    for one in parameters:
+        if one.kind is one.KEYWORD_ONLY and "*" not in found:
+            found.append("*")
+        if one.name != "self" and one.kind not in (one.VAR_POSITIONAL, one.VAR_KEYWORD):
+            found.append(_format_parameter(one.name, one.default is one.empty))
+    return found
+
+
+def _read_user_docs() -> dict[Path, str]:
+    files = (file for pattern in USER_DOCS for file in sorted(ROOT.glob(pattern)))
+    kept = (file for file in files if file.suffix != ".pyc" and file.name not in PAGES_OF_OLD_NAMES)
+    return {file: file.read_text(encoding="utf-8") for file in kept if file.is_file()}
+
+
+def _list_example_nodes(docs: dict[Path, str]) -> list[ast.AST]:
+    """Return the syntax nodes of all example programs and of the code in the pages that uses nextscale."""
+    sources = [text for file, text in docs.items() if file.suffix == ".py"]
+    for file, text in docs.items():
+        if file.suffix == ".md" and file.name != "api.md" and "import" in text:
+            sources += re.findall(r"```python\n(.*?)```", text, re.DOTALL)
+            sources += re.findall(r"`([A-Z]\w+\(\w+, \w+=\w+\))`", text)
+    return [node for source in sources for node in ast.walk(ast.parse(source))]
+
+
+def _find_documented_python(docs: dict[Path, str]) -> Names:
+    """Return the whole API reference, and the other names with the parameters that the examples pass.
+
+    The examples have no types, so a member of a class counts if any example uses an attribute of that name.
+    """
+    nodes = _list_example_nodes(docs)
+    imports = (node for node in nodes if isinstance(node, ast.ImportFrom))
+    names = {f"{node.module}.{one.name}" for node in imports for one in node.names}
+    names = {name for name in names if name.startswith("nextscale.")}
+    used = {node.attr for node in nodes if isinstance(node, ast.Attribute)}
+    names |= {
+        f"{name}.{one}" for name in (*names, *RESULT_CLASSES) for one in _list_members(_resolve(name)) & used
+    }
+    found = describe_python(names | {*PYTHON_IN_PROSE})
+    assert found.keys() >= {*PYTHON_IN_PROSE}
+    assert all(map(_resolve, RESULT_CLASSES))
+    for name in names:
+        found[name] = _select_passed(found[name], name.rpartition(".")[2], nodes)
+    exported = [f"nextscale.{name}" for name in nextscale.__all__]
+    reference = docs[ROOT / "docs/reference/api.md"]
+    members = [
+        f"{name}.{one}"
+        for name in exported
+        for one in _list_members(_resolve(name))
+        if re.search(rf"`(\w+\.)?{one}`", reference)
+    ]
+    return found | describe_python([*exported, *members])
+
+
+def _select_passed(parameters: list[str], function: str, nodes: list[ast.AST]) -> list[str]:
+    """Return the parameters that are required, or that some call of the function passes."""
+    calls = [
+        node
+        for node in nodes
+        if isinstance(node, ast.Call) and ast.unparse(node.func).rpartition(".")[2] == function
+    ]
+    positional = list(takewhile("*".__ne__, parameters))[: max((len(call.args) for call in calls), default=0)]
+    keywords = {f"{keyword.arg}=" for call in calls for keyword in call.keywords}
+    others = [one for one in parameters[len(positional) :] if one in keywords or one.isidentifier()]
+    return [*positional, "*", *others] if others else positional
+
+
+def build_record(home: Path) -> dict[str, Names]:
+    """Return the names of the imported `nextscale` that its user docs show."""
+    docs = _read_user_docs()
+    text = "\n".join(docs.values())
+    words = set(re.findall(r"[\w-]+(?:/[\w-]+)*", text))
+    # The docs name many assets and jobs by a pattern, such as `packs/<stage>`.
+    patterns = [re.sub(r"<\w+>", r"\\w+", one) for one in re.findall(r"`([a-z]+[/_]<[\w<>/]+)`", text)]
+    dagster = [
+        name
+        for name in describe_dagster(home)
+        if name in words or any(re.fullmatch(pattern, name) for pattern in patterns)
+    ]
+    commands = {
+        name: [one for one in parameters if not one.startswith("-") or one.rstrip("=") in words]
+        for name, parameters in describe_commands().items()
+        if name in text
+    }
+    # The docs show OpenAI's API under `/v1` through its client. Of the other routes, they name only a few.
+    routes = {
+        name: [one for one in parameters if not one.endswith("=") or one.rstrip("=") in words]
+        for name, parameters in describe_routes(home).items()
+        if "/v1/" in name or name in ROUTES_IN_PROSE
+    }
+    return {
+        "commands": commands,
+        "recipes": {name: [] for name in list_shipped_files() if name in words},
+        "recipe keys": describe_recipe_keys(),  # The reference of the keys is generated from all of them.
+        "dagster": {name: [] for name in dagster},
+        "routes": routes,
+        "python": _find_documented_python(docs),
+    }
 
 
 def write_record() -> None:
-    """Record the interface of the imported `nextscale`, one name on each line."""
-    with tempfile.TemporaryDirectory() as scratch:
-        folder = Path(scratch)
-        package, recorded = copy_source(folder), read_record()
-        parts = {
-            "python": offered_names(package, recorded["python"]),
-            "commands": commands(),
-            "recipe": recipe_keys(),
-            "dagster": dagster_names(folder),
-            "routes": routes(folder),
-            "jobs": recorded["jobs"] | job_names(package),
-        }
+    """Write the record of the imported `nextscale`, with one name on each line."""
+    with tempfile.TemporaryDirectory() as home:
+        record = build_record(Path(home))
     blocks = []
-    for part, names in parts.items():
+    for part, names in record.items():
         lines = ",\n".join(f"{json.dumps(name)}: {json.dumps(names[name])}" for name in sorted(names))
         blocks.append(f'"{part}": {{\n{lines}\n}}')
-    RECORD.write_text("{\n" + ",\n".join(blocks) + "\n}\n", encoding="utf-8")
+    file = Path(__file__).with_name(f"documented-{nextscale.__version__}.json")
+    file.write_text("{\n" + ",\n".join(blocks) + "\n}\n", encoding="utf-8")
 
 
 if __name__ == "__main__":

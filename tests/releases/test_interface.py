@@ -1,160 +1,126 @@
-"""Programs written against the last release keep working: its interface may only grow."""
+"""What the user docs of a release show keeps working, unless `CHANGELOG.md` has an upgrade step for it."""
 
 from __future__ import annotations
 
 import copy
-import inspect
+import json
+import sys
+from pathlib import Path
 from typing import Literal
 
 import pytest
 from pydantic import create_model
 from tests.releases import interface
-from tests.releases.interface import breaks
+from tests.releases.interface import find_breaks, list_upgrade_names
 
-from nextscale.infra.job import JobSpec, load_job, spec_type
+import nextscale
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.pipelines.cli.main import app
+from nextscale.pipelines.workspace.recipes.drafting import list_shipped_files
 
-RELEASE = interface.read_record()
+RECORDS = {
+    file.stem.removeprefix("documented-"): json.loads(file.read_text(encoding="utf-8"))
+    for file in Path(__file__).parent.glob("documented-*.json")
+}
+RECORD = RECORDS["0.8.0"]
 
-
-def require_kept(part, now):
-    if found := breaks(RELEASE[part], now):
-        pytest.fail("\n".join(["This breaks programs of the last release:", *found]), pytrace=False)
-
-
-def test_python_names_and_signatures(tmp_path):
-    now = interface.python_names(interface.copy_source(tmp_path), RELEASE["python"])
-    require_kept("python", now)
-    del now["nextscale.Project.compare"]  # of 0.2.0
-    with pytest.raises(pytest.fail.Exception, match=r"nextscale\.Project\.compare was removed"):
-        require_kept("python", now)
-
-
-def test_commands_and_flags():
-    require_kept("commands", interface.commands())
-
-
-def test_recipe_keys():
-    require_kept("recipe", interface.recipe_keys())
+DESCRIBE = {
+    "commands": lambda home: interface.describe_commands(),
+    "recipes": lambda home: {name: [] for name in list_shipped_files()},
+    "recipe keys": lambda home: interface.describe_recipe_keys(),
+    "dagster": interface.describe_dagster,
+    "routes": interface.describe_routes,
+    "python": lambda home: interface.describe_python(
+        {name for record in RECORDS.values() for name in record["python"]}
+    ),
+}
 
 
-def test_assets_checks_jobs_sensors_and_schedules(tmp_path):
-    require_kept("dagster", interface.dagster_names(tmp_path))
+def list_unannounced(part, current, changelog, release="0.8.0"):
+    """Return one line for each break that the changelog has no upgrade step for."""
+    announced = list_upgrade_names(changelog, release)
+    breaks = find_breaks(part, RECORDS[release][part], current)
+    return [f"`{name}` {change}" for name, change in sorted(breaks.items()) if name not in announced]
 
 
-def test_routes(tmp_path):
-    require_kept("routes", interface.routes(tmp_path))
-
-
-def test_every_job_name_resolves():
-    assert "nextscale.jobs._cards.run:run" in RELEASE["jobs"]  # its module has been renamed since
-    for name in RELEASE["jobs"]:
-        assert issubclass(spec_type(load_job(name)), JobSpec), name
-    with pytest.raises(ModuleNotFoundError):
-        load_job("nextscale.jobs._cards.missing:run")
-
-
-SOURCE = """
-from dataclasses import dataclass
-from pydantic import BaseModel, Field
-
-SIZE = 64
-
-def draw(prompt, size=SIZE, *, seed=0): ...
-
-@dataclass
-class Request:
-    prompt: str
-    steps: int = 4
-
-class Options(BaseModel):
-    guidance: float = Field(default=3.0, ge=0)
-    def describe(self, _style): ...
-"""
+@pytest.mark.parametrize("part", RECORD)
+def test_what_the_docs_showed_works_or_has_an_upgrade_step(part, tmp_path):
+    file = interface.ROOT / "CHANGELOG.md"
+    changelog = file.read_text(encoding="utf-8") if file.exists() else ""
+    current = DESCRIBE[part](tmp_path)
+    lines = [line for release in RECORDS for line in list_unannounced(part, current, changelog, release)]
+    assert not lines, "\n".join(
+        ["Undo these, or name them under `### Upgrade steps` in CHANGELOG.md:", *lines]
+    )
 
 
 @pytest.mark.parametrize(
-    ("before", "after", "expected"),
+    ("changelog", "is_announced"),
     [
-        ("def draw", "def paint", ["shop.draw was removed"]),
-        ("def describe", "def _describe", ["shop.Options.describe was removed"]),
-        ("seed=0", "seed=1", ["shop.draw: the default of seed changed from 0 to 1"]),
-        ("seed=0", "seed", ["shop.draw: the default of seed changed from 0 to no default"]),
-        ("SIZE = 64", "SEED, SIZE = 0, 64", []),
-        ("SIZE = 64", "SIZE = 32", ["shop.draw: the default of size changed from 64 to 32"]),
-        (", *, seed=0", "", ["shop.draw: seed was removed"]),
-        ("size=SIZE, *", "*, size=SIZE", ["shop.draw: size is no longer argument 2"]),
-        ("seed=0", "seed=0, device", ["shop.draw: device is new and required"]),
-        ("    steps", "    seed: int = 0\n    steps", ["shop.Request: steps is no longer argument 2"]),
-        ("default=3.0", "2.0", ["shop.Options: the default of guidance changed from 3.0 to 2.0"]),
-        (", _style", "", ["shop.Options.describe: _style was removed"]),
-        ("_style", "style", []),
-        ("default=3.0, ge=0", "3.0, le=9", []),
-        ("size=SIZE, *, seed=0", "size=64, seed=0, device=None", []),
-        ("    guidance", "    top_k: int = 0\n    guidance", []),
-        ("def draw(prompt, size=SIZE, *, seed=0): ...", "from shop._moved import draw", []),
+        ("", False),
+        ("## 0.9.0\n\n### Upgrade steps\n\n- Replace `nextscale\n  status`.\n", True),
+        ("## 0.10.0 (unreleased)\n### Upgrade steps\n```\nls\n```\n`nextscale status`\n## 0.9.0\n", True),
+        ("## 0.9.0\n### Upgrade steps\nReplace nextscale status and `nextscale status --json`.\n", False),
+        ("## 0.9.0\n### Upgrade steps\nNone.\n### Fixes\n`nextscale status`\n", False),
+        ("## 0.9.0\n### Upgrade steps\nNone.\n## 0.8.0\n### Upgrade steps\n`nextscale status`\n", False),
     ],
 )
-def test_changes_of_source_are_judged(tmp_path, before, after, expected):
-    package = tmp_path / "shop"
-    package.mkdir()
-    (package / "_moved.py").write_text(SOURCE)
-    (package / "__init__.py").write_text(SOURCE)
-    old = interface.python_names(package)
-    assert before in SOURCE
-    (package / "__init__.py").write_text(SOURCE.replace(before, after))
-    assert breaks(old, interface.python_names(package, old)) == expected
+def test_a_removed_command_needs_a_step_in_a_later_release(changelog, is_announced):
+    changed = copy.copy(app)
+    changed.registered_commands = [
+        one for one in app.registered_commands if one.callback.__name__ != "status"
+    ]
+    lines = list_unannounced("commands", interface.describe_commands(changed), changelog)
+    assert ("`nextscale status` was removed" not in lines) == is_announced
 
 
-def test_a_new_name_enters_the_record_only_if_the_api_reference_has_it(tmp_path):
-    package = tmp_path / "shop"
-    package.mkdir()
-    (package / "__init__.py").write_text("from shop.art import Options\n__all__ = ['Options']")
-    (package / "art.py").write_text(SOURCE)
-    recorded = interface.python_names(package)
-    (package / "brushes.py").write_text("def clean(): ...")
-    (package / "art.py").write_text(
-        SOURCE.replace("seed=0", "seed=0, device=None") + "    def reset(self): ..."
-    )
-    assert interface.offered_names(package, recorded) == recorded | {"shop.Options.reset": []}
-
-
-def with_status(change):
-    """The command line, after `change` has edited the parameters of `nextscale status`."""
-    changed = copy.deepcopy(app)
-    (command,) = [one for one in changed.registered_commands if one.callback.__name__ == "status"]
-    signature = inspect.signature(command.callback, eval_str=True)
-
-    def status(**_): ...
-
-    status.__signature__ = signature.replace(parameters=change(signature.parameters.values()))
-    command.callback = status
-    return interface.commands(changed)
-
-
-def test_a_removed_flag_fails():
-    now = with_status(lambda parameters: [one for one in parameters if one.name != "home"])
-    assert breaks(RELEASE["commands"], now) == ["nextscale status: --home was removed"]
-
-
-def test_a_changed_default_of_a_flag_fails():
-    now = with_status(
-        lambda every: [one.replace(default=".") if one.name == "home" else one for one in every]
-    )
-    with pytest.raises(pytest.fail.Exception, match="status: the default of --home changed from None"):
-        require_kept("commands", now)
+@pytest.mark.parametrize(
+    ("part", "name", "parameter", "expected"),
+    [
+        ("commands", "nextscale status", "--home=", "nextscale status --home"),
+        ("recipe keys", "recipe.vlm[openai]", "model", "vlm.model"),
+        ("routes", "serve: POST /v1/images/edits", "mask=", "serve: POST /v1/images/edits mask"),
+    ],
+)
+def test_a_removed_parameter_is_a_break(part, name, parameter, expected):
+    current = RECORD[part] | {name: [one for one in RECORD[part][name] if one != parameter]}
+    assert find_breaks(part, RECORD[part], current) == {expected: "was removed"}
 
 
 @pytest.mark.parametrize(
     ("field", "expected"),
     [
-        ({"seed": (int, 1)}, ["recipe: the default of seed changed from 0 to 1"]),
-        ({"device": (Literal["auto", "cpu"], "auto")}, ["recipe.device: cuda was removed"]),
-        ({"owner": (str, ...)}, ["recipe: owner is new and required"]),
-        ({"z_loss": (float, 0.0)}, []),
+        ({"device": (Literal["auto", "cpu"], "auto")}, {"device: cuda": "was removed"}),
+        ({"replay": (None, None)}, {"replay": "was removed"}),
+        ({"owner": (str, ...)}, {"owner": "is now required"}),
+        ({"seed": (int, 1), "z_loss": (float, 0.0)}, {}),
     ],
 )
 def test_changes_of_recipe_keys_are_judged(field, expected):
-    changed = create_model("Changed", __base__=Recipe, **field)
-    assert breaks(RELEASE["recipe"], interface.recipe_keys(changed)) == expected
+    changed = interface.describe_recipe_keys(create_model("Changed", __base__=Recipe, **field))
+    assert find_breaks("recipe keys", interface.describe_recipe_keys(), changed) == expected
+
+
+@pytest.mark.parametrize(
+    ("function", "expected"),
+    [
+        (lambda model="builtin", size=1, *, seed=0, home=".": None, {}),
+        (lambda model=None: None, {"nextscale.load(home)": "was removed"}),
+        (lambda model, *, home=None: None, {"nextscale.load(model)": "is now required"}),
+        (lambda home=None, model=None: None, {"nextscale.load(model)": "is no longer argument 1"}),
+        (lambda *, model=None, home=None: None, {"nextscale.load(model)": "is no longer argument 1"}),
+    ],
+)
+def test_changes_of_a_signature_are_judged(monkeypatch, function, expected):
+    recorded = {"nextscale.load": ["model=", "*", "home="]}
+    monkeypatch.setitem(vars(nextscale), "load", function)
+    assert find_breaks("python", recorded, interface.describe_python(recorded)) == expected
+
+
+def test_a_removed_method_and_a_removed_module_are_breaks(monkeypatch):
+    before = interface.describe_python(RECORD["python"])
+    monkeypatch.delattr(nextscale.Project, "compare")
+    monkeypatch.delattr("nextscale.pipelines.definitions")
+    monkeypatch.setitem(sys.modules, "nextscale.pipelines.definitions", None)
+    breaks = find_breaks("python", before, interface.describe_python(before))
+    assert breaks.keys() == {"nextscale.Project.compare", "nextscale.pipelines.definitions"}
