@@ -33,6 +33,7 @@ from nextscale.infra.hardware.machines import (
     this_node,
 )
 from nextscale.infra.launching.local_ray import capacity, ensure_ray
+from nextscale.infra.launching.ray_usage_stats import disable_usage_stats
 from nextscale.infra.outputs.manifest import digest
 
 VERSION_VARIABLE = "NEXTSCALE_VERSION"
@@ -188,6 +189,7 @@ def describe_cluster(probe: str, weights_url: str = "") -> Cluster:
     import ray
 
     if not ray.is_initialized():
+        disable_usage_stats()
         ray.init(logging_level="error")
     nodes = list(map(Node.model_validate_json, on_every_node(describe_node, probe, weights_url)))
     return Cluster(nodes=nodes, gpus=capacity("GPU"), cpus=capacity("CPU"))

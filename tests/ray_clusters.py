@@ -17,7 +17,9 @@ LOOPBACK = {"RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER": "0"}
 _PROGRAM = """
 import json, sys
 from ray.cluster_utils import Cluster
+from nextscale.infra.launching.ray_usage_stats import disable_usage_stats
 
+disable_usage_stats()
 nodes = Cluster()
 for line in sys.stdin:
     nodes.add_node(**json.loads(line))

@@ -57,6 +57,11 @@ GUARDS = {
         "ray._private.worker _global_node": "test_a_dead_raylet_is_noticed",
         "timed_out_during_startup": "test_a_local_ray_that_does_not_start_is_removed_and_tried_again",
     },
+    "infra/launching/ray_usage_stats.py": {
+        "ray._private services.start_ray_process UsageStatsHead.run": (
+            "test_a_local_ray_contacts_no_other_host"
+        )
+    },
     "infra/hardware/machines.py": {
         "ray._common.utils": "test_on_a_cluster_its_nodes_count_and_not_this_machine"
     },

@@ -47,6 +47,8 @@ def score(images):
 """
 
 _HEAD = """import sys, ray
+from nextscale.infra.launching.ray_usage_stats import disable_usage_stats
+disable_usage_stats()
 print(ray.init("local", num_cpus=int(sys.argv[1]), include_dashboard=False)["gcs_address"], flush=True)
 sys.stdin.read()
 """

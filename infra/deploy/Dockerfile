@@ -27,5 +27,9 @@ ENV LD_LIBRARY_PATH=/usr/local/nvidia/lib64
 USER 1000
 WORKDIR /home/nextscale
 ENV HOME=/home/nextscale PYTHONUTF8=1 PYTHONUNBUFFERED=1 RAY_USAGE_STATS_ENABLED=0
+# KubeRay runs a plain `ray start`. The file keeps that from asking the clouds' metadata addresses, and the
+# invalid address keeps it from reporting that the statistics are off.
+RUN echo '{}' > ray_bootstrap_config.yaml
+ENV RAY_USAGE_STATS_REPORT_URL=disabled
 ENTRYPOINT ["tini", "--"]
 CMD ["nextscale", "--help"]

@@ -72,7 +72,8 @@ services:
     <<: *ray
     command: >-
       sh -c '/opt/nextscale/infra/deploy/certify.sh /authority /tmp/tls head
-      && exec ray start --block --object-store-memory=2000000000 --head --num-cpus=0 --dashboard-host=0.0.0.0'
+      && exec python -P -m nextscale.infra.launching.ray_cli start --block
+      --object-store-memory=2000000000 --head --num-cpus=0 --dashboard-host=0.0.0.0'
     depends_on: {authority: {condition: service_completed_successfully}}
     healthcheck: {<<: *patience, test: "bash -c ': < /dev/tcp/127.0.0.1/8265'"}
 

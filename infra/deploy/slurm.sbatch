@@ -42,7 +42,8 @@ if ((SLURM_JOB_NUM_NODES > 1)); then
 
   # Run Ray as a blocking step, so that Slurm ends it with the job. A daemon could outlive the job and keep the port.
   # Avoid $TMPDIR, which may be shared between nodes, or too long for the path of a socket.
-  srun --nodelist "$SLURMD_NODENAME" --nodes 1 --ntasks 1 --cpu-bind none ray start --block --head --port "$port" \
+  srun --nodelist "$SLURMD_NODENAME" --nodes 1 --ntasks 1 --cpu-bind none \
+    python -P -m nextscale.infra.launching.ray_cli start --block --head --port "$port" \
     --include-dashboard=false --disable-usage-stats --temp-dir "/tmp/ray-$SLURM_JOB_ID" >/dev/null &
   until (: <>"/dev/tcp/$(hostname)/$port") 2>/dev/null; do
     kill -0 $! 2>/dev/null || { echo "Ray did not start; if port $port is taken, set NEXTSCALE_RAY_PORT" >&2; exit 1; }

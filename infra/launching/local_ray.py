@@ -16,6 +16,7 @@ from typing import Literal
 from nextscale.infra.errors import UserError
 from nextscale.infra.files.full_disk import DiskFullError, find_file_size_limit
 from nextscale.infra.launching.ray_bytecode import advise_compilation, compile_agent_modules, has_bytecode
+from nextscale.infra.launching.ray_usage_stats import disable_usage_stats
 
 _ATTEMPTS = 3
 
@@ -42,9 +43,9 @@ def ensure_ray() -> None:
     # shadow Python's. It does not do this for client jobs, so pretend to be one.
     job = JobConfig(_client_job=True)
     address = os.environ.get("RAY_ADDRESS")
-    # Turn off usage reports. The processes that Ray starts inherit this variable and the next two.
-    os.environ.setdefault("RAY_USAGE_STATS_ENABLED", "0")
-    # Otherwise a task that runs out of memory is retried forever.
+    disable_usage_stats()
+    # The processes that Ray starts inherit the next two variables. Without the first, a task that runs out of
+    # memory is retried forever.
     os.environ.setdefault("RAY_task_oom_retries", "4")
     # Ray's default niceness of 15 leaves a worker only 3% of a core that another process keeps busy.
     os.environ.setdefault("RAY_worker_niceness", "0")

@@ -118,7 +118,8 @@ class Hosts:
 
     def _command(self, name: str) -> str:
         address = ADDRESS[name]
-        ray = f"ray start --block --node-ip-address={address} --object-store-memory=200000000"
+        ray = "python -P -m nextscale.infra.launching.ray_cli"
+        ray += f" start --block --node-ip-address={address} --object-store-memory=200000000"
         if name == "s3":
             return f"rclone serve s3 s3 --addr {address}:{PORT[name]} --auth-key test,$AWS_SECRET_ACCESS_KEY"
         if name == "database":  # its last process may not have been reaped yet

@@ -83,8 +83,8 @@ def _ray_folder(dashboard: int) -> str:
 
 def _start_head(folder: Path, dashboard: int, others: list[int]) -> subprocess.Popen[bytes]:
     gcs, agent, agent_grpc, client = others
-    ray = "from ray.scripts.scripts import main; main()"
-    command = [sys.executable, "-P", "-c", ray, "start", "--head", "--block", f"--port={gcs}"]
+    ray = "nextscale.infra.launching.ray_cli"
+    command = [sys.executable, "-P", "-m", ray, "start", "--head", "--block", f"--port={gcs}"]
     command += [f"--ray-client-server-port={client}"]
     command += [f"--dashboard-port={dashboard}", "--dashboard-host=127.0.0.1", "--node-ip-address=127.0.0.1"]
     command += [f"--dashboard-agent-listen-port={agent}", f"--dashboard-agent-grpc-port={agent_grpc}"]

@@ -16,7 +16,9 @@ from tests.waiting import JOB_DEADLINE_SECONDS, wait_for_line, wait_for_process,
 CLUSTER = """
 import sys
 from ray.cluster_utils import Cluster
+from nextscale.infra.launching.ray_usage_stats import disable_usage_stats
 
+disable_usage_stats()
 nodes = Cluster(initialize_head=True, head_node_args={"num_cpus": 1})
 nodes.add_node(num_cpus=1)
 print(nodes.address, flush=True)
