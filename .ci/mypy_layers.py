@@ -13,6 +13,8 @@ from mypy.plugin import Plugin
 
 _ROOT = Path(__file__).parents[1]
 _LAYERS = ("assets", "infra", "jobs", "model", "pipelines")
+_ANCHOR = "train_minimal"
+"""A module among mypy's `files` that the package does not import."""
 
 
 class _Layers(Plugin):
@@ -28,18 +30,18 @@ class _Layers(Plugin):
         self._checked = [f"nextscale.{name}" for name in names]
 
     def get_additional_deps(self, file: MypyFile) -> list[tuple[int, str, int]]:
-        """Add every module of the package as a dependency of `_nextscale_finder`, so that mypy checks it.
+        """Add every module of the package as a dependency of `_ANCHOR`, so that mypy checks it.
 
-        This covers modules that nothing imports. No checked code needs `_nextscale_finder` itself.
+        This covers modules that nothing imports.
         """
-        return [(10, module, -1) for module in self._checked] if file.fullname == "_nextscale_finder" else []
+        return [(10, module, -1) for module in self._checked] if file.fullname == _ANCHOR else []
 
     def report_config_data(self, context: object) -> list[str] | None:
-        """Return the module list as cache data for `_nextscale_finder`, and None for other modules.
+        """Return the module list as cache data for `_ANCHOR`, and None for other modules.
 
         Adding a file changes the list, which invalidates the dependencies that mypy has cached.
         """
-        return self._checked if getattr(context, "id", None) == "_nextscale_finder" else None
+        return self._checked if getattr(context, "id", None) == _ANCHOR else None
 
 
 def plugin(_version: str) -> type[Plugin]:

@@ -17,13 +17,3 @@ The package uses these terms:
 - A *manifest* is the file index that a job writes last, which marks the output as finished.
 - A *catalogue* is an output's table that says whether each record was kept, rejected or errored.
 """
-
-# Release 0.1.0 had a top-level package `assets`. Python still finds this folder under that name if the
-# checkout is on `sys.path`.
-if __name__ == "assets":
-    import site
-
-    site.addsitedir(f"{__path__[0]}/../src")
-    from nextscale import _old_names
-
-    _old_names.forward(__name__)

@@ -15,11 +15,3 @@ The package uses these terms:
 - A *record* is a raw sample. A *catalogue* is a table that says whether each record was kept, and why not.
 - A *family* is a type of training task, such as text-to-image or editing.
 """
-
-if __name__ == "infra":  # Python finds this package under its 0.1.0 name if the checkout is on `sys.path`.
-    import site
-
-    site.addsitedir(f"{__path__[0]}/../src")
-    from nextscale import _old_names
-
-    _old_names.forward(__name__)

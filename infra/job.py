@@ -13,7 +13,6 @@ from typing import Any, Generic, TypeVar, cast
 
 from pydantic import BaseModel, ConfigDict, Field, field_serializer
 
-from nextscale.infra.compat.job_names import resolve_job_module
 from nextscale.infra.config.inference import Inference
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import CATALOGUE, SOURCE_CHANGED, Counts
@@ -140,7 +139,7 @@ def load_job(name: str) -> Job:
     module, _, function = name.partition(":")
     if not module.startswith("nextscale.jobs.") or not function:
         raise ValueError(f"job {name!r} is not of the form nextscale.jobs.module:function")
-    return cast(Job, getattr(importlib.import_module(resolve_job_module(module)), function))
+    return cast(Job, getattr(importlib.import_module(module), function))
 
 
 def spec_type(job: Job) -> type[JobSpec[Any]]:

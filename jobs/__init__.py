@@ -8,11 +8,3 @@ read first. `main.py` is the entry point of a job on a cluster.
 This package imports from `model` and `infra`, but never from `assets` or `pipelines`. docs/architecture.md
 lists the subpackages in the order in which they build on each other.
 """
-
-if __name__ == "jobs":  # Python finds this package under its 0.1.0 name if the checkout is on `sys.path`.
-    import site
-
-    site.addsitedir(f"{__path__[0]}/../src")
-    from nextscale import _old_names
-
-    _old_names.forward(__name__)

@@ -15,11 +15,3 @@ The package uses these terms:
 The suffix of a tensor's name gives its shape, as in `images_BCHW`. Each module's docstring explains its
 letters.
 """
-
-if __name__ == "model":  # Python finds this package under its 0.1.0 name if the checkout is on `sys.path`.
-    import site
-
-    site.addsitedir(f"{__path__[0]}/../src")
-    from nextscale import _old_names
-
-    _old_names.forward(__name__)

@@ -8,12 +8,3 @@ To follow a run, read `api/project.py` first, then `api/build.py`. To see what D
 `cli/` is the command line, `pages/` is the web UI, and `datasets/` exports curated data. All of them open a
 home through `workspace/`.
 """
-
-# Release 0.1.0 used this name, and Python still finds the package under it if the checkout is on `sys.path`.
-if __name__ == "pipelines":
-    import site
-
-    site.addsitedir(f"{__path__[0]}/../src")
-    from nextscale import _old_names
-
-    _old_names.forward(__name__)

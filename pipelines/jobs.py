@@ -12,7 +12,6 @@ from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.namespace import Namespace
 from nextscale.assets.planner.grouping import grouped, job_name_for_run, stage_of
-from nextscale.pipelines.compat.old_jobs import list_deprecated_jobs
 
 _JOB_DESCRIPTIONS = {
     "read_benchmarks": "Load and validate the benchmark prompts.",
@@ -36,7 +35,7 @@ _STAGE_DESCRIPTION = (
 def asset_jobs(project: Project) -> list[dg.UnresolvedAssetJobDefinition]:
     """Build one Dagster job for each group of assets, such as the curation of a drop or a training stage.
 
-    The list also has a job that only packs for each stage, and the deprecated jobs of earlier releases.
+    The list also has a job that only packs for each stage.
     """
     groups, names = grouped(job_assets(project.recipe)), project.namespace
     jobs = [_job(names, name, assets, _describe(name, assets)) for name, assets in groups.items()]
@@ -44,20 +43,17 @@ def asset_jobs(project: Project) -> list[dg.UnresolvedAssetJobDefinition]:
         if packing := [asset for asset in assets if asset.group in ("packing", "cards")]:
             about = f"Pack the data of stage {stage_of(packing[0])}, without training."
             jobs.append(_job(names, job_name_for_run(name, packing), packing, about))
-    for old in list_deprecated_jobs(project, groups):
-        jobs.append(_job(names, old.name, old.assets, old.description, old.hook))
     return jobs
 
 
 def _job(
-    names: Namespace, name: str, assets: Sequence[JobAsset], description: str, *hooks: dg.HookDefinition
+    names: Namespace, name: str, assets: Sequence[JobAsset], description: str
 ) -> dg.UnresolvedAssetJobDefinition:
     return dg.define_asset_job(
         names.name(name),
         dg.AssetSelection.assets(*(names.key(asset.key) for asset in assets)),
         description=description,
         executor_def=living_executor,
-        hooks=set(hooks),
     )
 
 

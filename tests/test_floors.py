@@ -15,13 +15,11 @@ from pathlib import Path
 
 import pytest
 
-from nextscale._old_names import resolve_current_name
-
 ROOT = Path(__file__).parents[1]
 
 MAY_IMPORT: dict[str, set[str]] = {
     "model": set(),
-    "infra": {"_old_names"},
+    "infra": set(),
     "jobs": {"model", "infra"},
     "assets": {
         "infra",
@@ -396,12 +394,6 @@ def test_no_file_or_folder_starts_with_an_underscore() -> None:
     """The API reference, and not a file's name, says what is public."""
     files = (path.relative_to(ROOT) for floor in MAY_IMPORT for path in (ROOT / floor).rglob("*.py"))
     assert [path for path in files if any(re.match("_[^_]", part) for part in path.parts)] == []
-
-
-def test_our_code_uses_no_old_name() -> None:
-    files = [path for floor in MAY_IMPORT for path in sorted((ROOT / floor).rglob("*.py"))]
-    used = [(path, one) for path in files for one in _modules_imported(path, ROOT) if "nextscale." in one]
-    assert [(path, one) for path, one in used if resolve_current_name(one) != one] == []
 
 
 def test_the_planner_is_above_the_declarations() -> None:

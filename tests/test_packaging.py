@@ -79,12 +79,11 @@ def test_a_file_that_the_build_leaves_out_is_found(sdist):
 
 @pytest.mark.integration
 @pytest.mark.parametrize("kind", ["standard", "editable"])
-def test_an_install_imports_new_and_old_names_outside_the_checkout(sdist, tmp_path_factory, kind):
+def test_an_install_can_be_imported_outside_the_checkout(sdist, tmp_path_factory, kind):
     site = tmp_path_factory.mktemp("site-packages")
     build(sdist, kind).extractall(site)
     code = f"""import site; site.addsitedir({str(site)!r})
-import infra.errors as old, nextscale.infra.errors as new
-assert old is new; print(new.__file__)"""
+import nextscale.infra.errors as errors; print(errors.__file__)"""
     done = subprocess.run([sys.executable, "-IS", "-c", code], cwd="/", capture_output=True, text=True)
     folder = site / "nextscale" if kind == "standard" else sdist
     assert done.stdout == f"{folder}/infra/errors.py\n", done.stderr
@@ -93,10 +92,6 @@ assert old is new; print(new.__file__)"""
 def test_the_command_prints_the_version_of_the_package():
     done = CliRunner().invoke(app, ["--version"])
     assert (done.exit_code, done.stdout) == (0, f"nextscale {PROJECT['version']}\n")
-
-
-def test_the_extras_of_earlier_releases_are_accepted():
-    assert {"s3", "postgres", "diffusion", "videos", "dev"} <= set(PROJECT["optional-dependencies"])
 
 
 @pytest.mark.parametrize(

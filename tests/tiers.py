@@ -58,7 +58,6 @@ STANDARD_LIBRARY = (
     "pipelines/test_smoke",
     "releases/test_fingerprints",
     "releases/test_interface",
-    "releases/test_old_names",
     "test_foreign_internals",
     "test_setup",
 )

@@ -25,12 +25,16 @@ _SPLITS = ("train",) * 8 + ("val", "test")
 _CLASSES = 100
 _BEFORE_SPLITS = "67f28601"
 
-# The program also runs on an earlier commit, so it uses import names that both commits have.
+# The program also runs on an earlier commit, which may have these modules in other packages.
 _PROGRAM = """
 import sys, time
 import nextscale
-from nextscale.jobs.recipe import read_recipe
-from nextscale.jobs.sources.discover import discover
+try:
+    from nextscale.jobs.common.recipe import read_recipe
+    from nextscale.jobs.ingest.sources.discover import discover
+except ModuleNotFoundError:
+    from nextscale.jobs.recipe import read_recipe
+    from nextscale.jobs.sources.discover import discover
 
 code, data, home = sys.argv[1:]
 assert nextscale.__file__.startswith(code), nextscale.__file__

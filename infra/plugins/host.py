@@ -24,7 +24,7 @@ from nextscale.infra.hardware.out_of_memory import OutOfMemoryError, oom_kills
 from nextscale.infra.plugins.archive import prepare_import_root
 from nextscale.infra.plugins.child import Frames, Problem
 from nextscale.infra.plugins.settings import Plugin
-from nextscale.infra.plugins.source import split_target
+from nextscale.infra.plugins.source import TARGET_ALIASES, split_target
 from nextscale.infra.system.processes import Child
 
 V = TypeVar("V")
@@ -233,7 +233,8 @@ class Host:
         seconds = max(plugin.timeout, MIN_LOADING_SECONDS)
         self._process = _Process(self._root)
         try:
-            self._definition = self._ask("find", root, *split_target(plugin.target), seconds=seconds)
+            target = TARGET_ALIASES.get(plugin.target, plugin.target)
+            self._definition = self._ask("find", root, *split_target(target), seconds=seconds)
             self._ask("bind", plugin.options, "cuda" if plugin.gpus else "cpu", seconds=seconds)
             if not self._only_imports:
                 self._ask("build", seconds=seconds)

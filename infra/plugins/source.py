@@ -21,6 +21,11 @@ from nextscale.infra.plugins.source_slice import list_referenced_names, parse_mo
 MAX_FILES = 200
 """The maximum number of files in a plug-in. Reading more on every command would take too long."""
 
+TARGET_ALIASES = {
+    "nextscale.jobs.scenes.source:dialogues": "nextscale.jobs.sample_data.scenes.source:dialogues"
+}
+"""The target to import for each alias. Stored and shipped recipes have the alias in their fingerprints."""
+
 
 @dataclass(frozen=True)
 class Source:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import dataclasses
 import json
 import re
-import warnings
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Literal, Self
@@ -166,11 +165,6 @@ class TokenizerConfig:
         Raises:
             ValueError: the preset is unknown.
         """
-        if name == "demo":
-            name = "scenes-128"
-            warnings.warn(
-                f"the tokenizer preset 'demo' is now called {name!r}", DeprecationWarning, stacklevel=2
-            )
         if name not in _PRESETS:
             raise ValueError(f"unknown tokenizer preset {name!r}; choose from {sorted(_PRESETS)}")
         return cls(**_PRESETS[name])

@@ -59,8 +59,7 @@ def doctor(
     findings.append(Finding(f"port {port}", free, False, "free" if free else "in use", fix))
     missing = [finding.name for finding in findings if finding.required and not finding.ok]
     if as_json:
-        # `mend` is what 0.1.0 called `fix`.
-        print(json.dumps([asdict(finding) | {"mend": finding.fix} for finding in findings], indent=2))
+        print(json.dumps([asdict(finding) for finding in findings], indent=2))
     else:
         table = start_table(("", "what", "found", "how to get it"), ())
         for finding in findings:

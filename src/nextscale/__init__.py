@@ -12,15 +12,11 @@ import os
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-from nextscale import _old_names
-
 __version__ = "0.8.0"
 
 # A wheel has the subpackages in this folder; a checkout has them two levels up.
 if not os.path.isdir(os.path.join(__path__[0], "jobs")):
     __path__.append(os.path.dirname(os.path.dirname(os.path.realpath(__path__[0]))))
-
-_old_names.install()
 
 # OpenMP threads wait for each other a thousand times a second. By default they spin for milliseconds before
 # they sleep. If another process is busy, that spinning keeps the awaited thread off its core. GNU OpenMP,

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from pathlib import Path
 
+import dagster as dg
 import pytest
 
 from nextscale.assets.graph import job_assets
@@ -12,7 +13,7 @@ from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.planner.grouping import grouped
 from nextscale.jobs.common.recipe import Recipe
-from nextscale.pipelines.jobs import asset_jobs
+from nextscale.pipelines.build_definitions import build_definitions
 from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
 
 RECIPES = {
@@ -70,22 +71,13 @@ def test_jobs_come_in_an_order_in_which_they_can_be_run() -> None:
         made |= keys
 
 
-def test_a_numbered_job_is_only_the_deprecated_name_of_a_job_that_says_what_it_does(tmp_path: Path) -> None:
-    project = Project(load_recipe(DEMO_RECIPE, RECIPES["captions say the topic"]), str(tmp_path))
-    jobs = {job.name: job for job in asset_jobs(project)}
-    renamed = {
-        "curate_t2i_2": "select_and_caption_t2i",
-        "curate_subject_2": "pair_subject_images",
-        "curate_edit_2": "audit_edits",
-        "mix_curated_2": "mix_edits",
-        "train_tokenizer_2": "finish_tokenizer_training",
-    }
-    numbered = [name for name in jobs if name.endswith(("_2", "_3"))]
-    assert "curate_edit_2" in numbered
-    for old in numbered:
-        assert str(jobs[old].description).startswith(f"{old} is deprecated: use {renamed[old]},")
-        assert jobs[old].selection == jobs[renamed[old]].selection
-        assert jobs[old].hooks
+def test_the_executor_takes_the_configuration_of_dagsters_own(tmp_path: Path) -> None:
+    project = Project(load_recipe(DEMO_RECIPE), str(tmp_path))
+    job = build_definitions(lambda: project).resolve_job_def("curate_t2i")
+    config = {"retries": {"disabled": {}}, "step_dependency_config": {"require_upstream_step_success": False}}
+    assert dg.validate_run_config(job, {"execution": {"config": config}})
+    with pytest.raises(dg.DagsterInvalidConfigError):
+        dg.validate_run_config(job, {"execution": {"config": {"retry": {}}}})
 
 
 def test_one_job_trains_a_tokenizer_whose_decoder_reads_another_family() -> None:

@@ -171,8 +171,7 @@ def describe_dagster(home: Path) -> Names:
         project = Project(read_recipe(str(file), list_required_settings(file.stem)), str(home))
         definitions = build_definitions(lambda project=project: project)
         names += [key.to_user_string() for key in definitions.resolve_asset_graph().get_all_asset_keys()]
-        names += [job.name for job in definitions.jobs if " is deprecated" not in (job.description or "")]
-        names += [one.name for one in (*definitions.sensors, *definitions.schedules)]
+        names += [one.name for one in (*definitions.jobs, *definitions.sensors, *definitions.schedules)]
     return {name: [] for name in names}
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.common.recipe import read_recipe
-from nextscale.jobs.ingest.sources import scenes
+from nextscale.jobs.sample_data.scenes import source as scenes
 
 RECIPE = str(Path(__file__).with_name("recipes-0.1.0") / "everything.yaml")
 

@@ -172,9 +172,7 @@ def test_the_preset_demo_shows_the_first_format_and_names_its_successor(tmp_path
     with pytest.deprecated_call(match="scenes-128"):
         overridden = read_recipe(str(SHIPPED / "folder.yaml"), ["tokenizer.preset=demo"])
     assert (overridden.format, overridden.tokenizer.preset) == (3, recipe.tokenizer.preset)
-    with pytest.deprecated_call(match="scenes-128"):
-        config = TokenizerConfig.preset("demo")
-    assert config == TokenizerConfig.preset(recipe.tokenizer.preset)
+    config = TokenizerConfig.preset(recipe.tokenizer.preset)
     assert (config.codebook_size, config.stride) == (128, 8)
 
 

@@ -129,7 +129,8 @@ def test_a_stage_selects_by_a_score_without_extracting_again(run):
 
 
 def test_a_mix_of_the_scenes_as_a_plugin_and_as_a_kind_has_each_image_twice(run):
-    outside = "{target: 'nextscale.jobs.scenes.source:scenes', version: 2, options: {count: 9}, shards: 2}"
+    target = "nextscale.jobs.sample_data.scenes.source:scenes"
+    outside = f"{{target: '{target}', version: 2, options: {{count: 9}}, shards: 2}}"
     mix = f"sources.t2i={{kind: mix, parts: {{a: {outside}, b: {{kind: scenes, count: 9}}}}}}"
     found = rows(run("+t2i/scored", mix, "curation.t2i.scores={}")["t2i/scored"])
     ours, theirs = ([row for row in found if row["shard"].startswith(part)] for part in "ab")

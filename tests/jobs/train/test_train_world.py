@@ -39,7 +39,8 @@ import pyarrow as pa
 import torch
 import torch.distributed as dist
 from nextscale.infra.files import storage
-from nextscale.jobs.common.training.checkpoints.manager import Checkpoints, read_checkpoint
+from nextscale.jobs.common.training.checkpoints.manager import Checkpoints
+from nextscale.jobs.common.training.checkpoints.reading import read_checkpoint
 from nextscale.jobs.common.training.process_group import World
 
 rank, folder = int(sys.argv[1]), sys.argv[2]
@@ -71,7 +72,7 @@ import json, sys
 import pyarrow as pa
 import torch
 import torch.distributed as dist
-from nextscale.jobs.common.training.checkpoints.manager import Saved
+from nextscale.jobs.common.training.checkpoints.reading import Saved
 from nextscale.jobs.train.start import overwrite
 from nextscale.jobs.common.training.process_group import World
 

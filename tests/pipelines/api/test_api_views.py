@@ -19,7 +19,6 @@ from nextscale.pipelines.api.result_lines import done_line
 from nextscale.pipelines.api.views import lines
 from nextscale.pipelines.api.views.bars import BarView
 from nextscale.pipelines.api.views.lines import LineView
-from nextscale.pipelines.compat.progress_lines import format_figures, format_pace
 
 COUNTS = Counts(total=9, kept=7, rejected={"small": 2})
 RESULT = StageResult("t2i/filtered", "t2i-0000", COUNTS, 1.25, False, "f")
@@ -234,9 +233,3 @@ def test_a_finished_output_is_described_in_its_own_terms(tmp_path, asset, counts
         done_line(StageResult(asset, None, counts, 2.0, False, str(tmp_path)))
         == f"{asset}: {expected} (2.0 s)"
     )
-
-
-def test_the_released_formatting_functions_give_the_same_text():
-    assert format_pace(6.3, 598) == ", 6.3 s each, 1:02:47 left"
-    assert format_figures(7, {"loss": 1 / 3}) == "step 7  loss 0.3333"
-    assert len(format_figures(1, {f"scale {n}": n / 3 for n in range(50)})) < 100

@@ -41,7 +41,7 @@ def test_all_that_is_required_is_here(nextscale: Run, tmp_path: Path) -> None:
     assert {"python", "torch", "ray", "deepspeed", "dagster", "cuda", "s3fs", "chromium"} <= rows.keys()
     assert {"cores", "memory", "home", "free disk"} <= rows.keys()
     assert (rows[f"port {port}"]["ok"], rows[f"port {port}"]["required"]) == (False, False)
-    assert rows[f"port {port}"]["mend"] == rows[f"port {port}"]["fix"] != ""
+    assert rows[f"port {port}"]["fix"] != ""
     assert rows["home"]["found"] == str(tmp_path / "home")
     assert not (tmp_path / "home").exists()
 

@@ -4,13 +4,13 @@ from pathlib import Path
 
 import torch
 
-from nextscale.jobs.readers import PackReader, read_on
+from nextscale.jobs.common.formats.token_readers import PackReader, read_on
 from nextscale.model.tokenizer import ImageTokenizer
-from nextscale.model.transformer.generate import generate
-from nextscale.model.transformer.layout import TextPart
+from nextscale.model.transformer.generation.generate import generate
+from nextscale.model.transformer.generation.sampling import SamplingOptions
+from nextscale.model.transformer.generation.writer import Request
 from nextscale.model.transformer.model import NextScaleTransformer
-from nextscale.model.transformer.sampling import SamplingOptions
-from nextscale.model.transformer.writer import Request
+from nextscale.model.transformer.sequence.layout import TextPart
 
 packs = PackReader([str(one) for one in Path("home/packs/alignment").iterdir() if one.is_dir()])
 documents = [one for _, pack in read_on(packs, 0) for one in pack]

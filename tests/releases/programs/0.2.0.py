@@ -1,7 +1,7 @@
 """Written for 0.2.0: inspects `home`, takes a training step on its packs, and generates."""
 
 import nextscale
-from nextscale.jobs.formats.token_readers import PackReader
+from nextscale.jobs.common.formats.token_readers import PackReader
 
 project = nextscale.Project("recipe.yaml", home="home")
 table = project.catalogue("t2i/filtered", columns=["status"])
