@@ -26,7 +26,6 @@ from nextscale.assets.ingest import fetch
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.pack import data_cards, packing
 from nextscale.assets.partitions import FAMILIES
-from nextscale.assets.selection import select as select
 from nextscale.assets.tokenize import diffusion, tokenizer, tokens
 from nextscale.assets.train import reinforcement, replay, training
 from nextscale.infra.outputs.document import Family

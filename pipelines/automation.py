@@ -36,8 +36,6 @@ Load = Callable[[], Project]
 DISCOVERY_SECONDS = 60
 PACKING_SECONDS = 60
 
-NIGHT = Nightly().cron
-"""The default cron expression of the `nightly` schedule, in UTC."""
 
 ASKED = {"nextscale/asked_by": "pack_new_drops"}
 

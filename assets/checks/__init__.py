@@ -143,12 +143,6 @@ class Published:
             yield from ((path, one.name, json.loads(tar.read(one))) for one in tar.members if one.is_document)
 
 
-def read_member(tar: tarfile.TarFile, member: str | tarfile.TarInfo) -> bytes:
-    """Return the bytes of a file in a tar, or empty bytes if the member is not a file."""
-    content = tar.extractfile(member)
-    return content.read() if content else b""
-
-
 def spread(items: Sequence[T], number: int) -> Sequence[T]:
     """Return at most `number` evenly spaced items, starting with the first."""
     return items[:: max(1, -(-len(items) // number))]

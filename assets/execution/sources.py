@@ -56,11 +56,6 @@ def raw_assets(
     return specs
 
 
-def raw_key(family: Family) -> dg.AssetKey:
-    """Return Dagster's asset key for a family's raw data, without a project prefix."""
-    return UNPREFIXED.key(raw_asset(family))
-
-
 def report_drops(
     project: Project, instance: dg.DagsterInstance, families: Collection[Family] | None = None
 ) -> Drops:

@@ -21,7 +21,6 @@ from nextscale.assets.home.project import Project
 from nextscale.assets.partitions import Drops
 from nextscale.assets.planner.ready_runs import ReadyRuns
 from nextscale.assets.planner.status import StageStatus as StageStatus
-from nextscale.assets.planner.status import State as State
 from nextscale.assets.planner.status import all_statuses
 from nextscale.assets.selection import select
 from nextscale.assets.stage_result import StageResult as StageResult

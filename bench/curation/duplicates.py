@@ -44,7 +44,8 @@ from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.curate.pictures.looks import Looks
 from nextscale.jobs.curate.pictures.settings import Duplicates
-from nextscale.jobs.curate.t2i.deduplicate import GROUP_ROWS, LOOKS, find_copies
+from nextscale.jobs.curate.t2i.deduplicate import GROUP_ROWS, find_copies
+from nextscale.jobs.curate.t2i.index.earlier import LOOKS
 from nextscale.jobs.curate.t2i.similar_images import Embedded, find_similar
 
 Figures = dict[str, Any]

@@ -34,7 +34,7 @@ from nextscale.jobs.common.media.tensors import to_tensor
 from nextscale.jobs.evaluate.judges import EncoderJudge, load_judge
 from nextscale.jobs.evaluate.scores import nearest_neighbours, prompt_agreement
 from nextscale.jobs.generate.generator import Generator
-from nextscale.pipelines.workspace.models.trained import find_trained
+from nextscale.pipelines.workspace.models.resolve import find_model
 
 JUDGE = "google/siglip-base-patch16-224"
 NAMES, SHEET, _COLUMNS = 100, 64, 16
@@ -62,7 +62,7 @@ class Model:
     """A trained model that generates and reconstructs images, using its own default sampling settings."""
 
     def __init__(self, name: str | None, home: str | None) -> None:
-        found = find_trained(home, name, None, None)
+        found = find_model(name, home).trained
         level = found.levels[found.level]
         self._generator = Generator.load(found.transformer, found.tokenizer, level, found.text_tokenizer)
         self.sampling = found.sampling

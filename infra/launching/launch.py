@@ -32,8 +32,7 @@ from nextscale.infra.hardware.machines import Machine, local_gpus, on_every_node
 from nextscale.infra.hardware.out_of_memory import CHECK_VARIABLE
 from nextscale.infra.job import JobSpec, load_job
 from nextscale.infra.launching import job_server as server
-from nextscale.infra.launching.job_server import FINAL as FINAL
-from nextscale.infra.launching.job_server import MISSING as MISSING
+from nextscale.infra.launching.job_server import FINAL, MISSING
 from nextscale.infra.launching.local_ray import capacity, ensure_ray
 from nextscale.infra.launching.messages import deliver
 from nextscale.infra.outputs.manifest import Manifest, find_manifest

@@ -77,15 +77,6 @@ def split(
     return receipt(unit.name)
 
 
-def decode_rows(data: bytes) -> pa.RecordBatch:
-    """Deserialise one chunk that `split` wrote into a record batch of `MOVED_SCHEMA`.
-
-    Raises:
-        ValueError: the chunk is damaged.
-    """
-    return _decode(pa.py_buffer(data))
-
-
 def decode_joined_rows(data: bytes) -> list[pa.RecordBatch]:
     """Deserialise any number of concatenated chunks, as `decode_rows` does for one."""
     stream, batches = pa.BufferReader(data), []

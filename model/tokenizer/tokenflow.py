@@ -15,9 +15,13 @@ from torch import Tensor
 
 from nextscale.model.tokenizer.config import TokenizerConfig
 from nextscale.model.tokenizer.conversion import Converted as Converted
-from nextscale.model.tokenizer.conversion import Shape as Shape
-from nextscale.model.tokenizer.conversion import assemble, count_of, multipliers_of, shape_of
-from nextscale.model.tokenizer.conversion import read_checkpoint as read_checkpoint
+from nextscale.model.tokenizer.conversion import (
+    Shape,
+    assemble,
+    count_of,
+    multipliers_of,
+    shape_of,
+)
 from nextscale.model.tokenizer.tokenflow_names import reason_unused, source_of
 
 TRANSFORMERS_4 = "encoder_vqkd.vision_model."

@@ -26,13 +26,12 @@ PLAIN_WIDTH = 10_000
 COUNTS = ("in", "kept", "rejected", "errored")
 
 
-def make_console(stderr: bool = False) -> Console:
-    """Create a console for results (stdout) or progress (stderr), with colour only on a terminal."""
-    stream = sys.stderr if stderr else sys.stdout
-    if stream.isatty():
-        return Console(stderr=stderr, highlight=False)
+def make_console() -> Console:
+    """Create a console for results on stdout, with colour only on a terminal."""
+    if sys.stdout.isatty():
+        return Console(highlight=False)
     width = None if "COLUMNS" in os.environ else PLAIN_WIDTH
-    return Console(stderr=stderr, highlight=False, no_color=True, force_terminal=False, width=width)
+    return Console(highlight=False, no_color=True, force_terminal=False, width=width)
 
 
 @contextmanager
@@ -88,11 +87,7 @@ def title(asset: str, partition: str | None) -> str:
     return f"{asset} [{partition}]" if partition else asset
 
 
-def format_reasons(counts: Counts, most: int | None = None) -> str:
-    """Format the rejection reasons with their counts, most frequent first: `small 46, border 1`.
-
-    If `most` is given, at most that many reasons are shown.
-    """
+def format_reasons(counts: Counts) -> str:
+    """Format the rejection reasons with their counts, most frequent first: `small 46, border 1`."""
     ranked = sorted(counts.rejected.items(), key=lambda pair: (-pair[1], pair[0]))
-    shown = [f"{reason} {number:,}" for reason, number in ranked if number]
-    return ", ".join(shown if most is None or len(shown) <= most else [*shown[:most], "..."])
+    return ", ".join(f"{reason} {number:,}" for reason, number in ranked if number)

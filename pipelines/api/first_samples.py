@@ -8,9 +8,9 @@ from __future__ import annotations
 import sys
 from collections.abc import Collection, Sequence
 
-from nextscale.assets.graph import select
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.planner.plan import StageResult
+from nextscale.assets.selection import select
 from nextscale.infra.outputs.manifest import Output, read_manifest
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.pipelines.api.suggested_commands import command, shorten_path

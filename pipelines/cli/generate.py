@@ -62,17 +62,9 @@ def generate(
     refine: flags.Refine = False,
     max_text: flags.MaxText = 256,
     max_images: flags.MaxImages = 4,
-    # These sampling options were released as positional parameters. All others arrive in `sampling`.
-    guidance: float | None = None,
-    image_guidance: float | None = None,
-    temperature: float | None = None,
-    final_temperature: float | None = None,
-    top_k: int | None = None,
-    top_p: float | None = None,
     negative_prompt: flags.NegativePrompt = None,
     mask: flags.Mask = None,
     prompt_kind: flags.KindOfPrompt = None,
-    skipped_scales: int | None = None,
     device: flags.Device = None,
     dtype: flags.Dtype = None,
     **sampling: Any,
@@ -102,9 +94,7 @@ def generate(
     mode = _mode(text, think, interleaved)
     options = Options(n=samples, seed=seed, aspect=aspect, level=level, negative_prompt=negative_prompt)
     options |= Options(show_scales=show_scales, refine=refine, max_text=max_text, max_images=max_images)
-    options |= Options(guidance=guidance, image_guidance=image_guidance, top_k=top_k, top_p=top_p)
-    options |= Options(temperature=temperature, final_temperature=final_temperature, prompt_kind=prompt_kind)
-    options |= Options(skipped_scales=skipped_scales) | cast(Options, sampling)
+    options |= Options(prompt_kind=prompt_kind) | cast(Options, sampling)
     texts, out = read_prompts(prompts or [], prompt_file, needed=not images), _output(out, mode)
     is_folder = mode in _ONE_IMAGE and _is_folder(out)
     try:

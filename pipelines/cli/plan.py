@@ -28,8 +28,7 @@ from nextscale.pipelines.cli.arguments.options import (
 )
 from nextscale.pipelines.cli.formatting.plan_memory import hardware_for, plan_memory
 from nextscale.pipelines.workspace.disk_forecast import warn_about_space
-from nextscale.pipelines.workspace.work_estimate import describe_this_machine, fill_in_cluster
-from nextscale.pipelines.workspace.work_estimate import recipe_work as recipe_work
+from nextscale.pipelines.workspace.work_estimate import describe_this_machine, fill_in_cluster, recipe_work
 
 if TYPE_CHECKING:
     from nextscale.assets.job_asset import JobAsset

@@ -12,7 +12,6 @@ import typer
 
 import nextscale
 from nextscale.infra.errors import UserError
-from nextscale.pipelines.api.conservation import broken_links as broken_links
 from nextscale.pipelines.cli.arguments.options import (
     FitOption,
     HomeOption,
@@ -27,7 +26,6 @@ from nextscale.pipelines.cli.compare import _print_comparison
 if TYPE_CHECKING:
     from collections.abc import Sequence
 
-    from nextscale.assets.job_asset import JobAsset
     from nextscale.assets.planner.plan import StageResult
     from nextscale.jobs.common.recipe import Recipe
     from nextscale.pipelines.api.build import RunResult
@@ -51,7 +49,6 @@ FROM_SCRATCH = [
     "stages.pretrain_512.learning_rate=2e-3",
 ]
 """The overrides that make the demo recipe train from random weights, for `--from-scratch`."""
-SINGLE_OBJECT, GROUP = "single_object", "group:"  # These are unused, but public since 0.1.0.
 
 _VerboseOption = Annotated[
     bool,
@@ -323,14 +320,3 @@ def _to_json(made: RunResult) -> dict[str, Any]:
         "pictures": _pictures(results),
         "warnings": made.warnings,
     } | ({"comparison": _build_comparison(made).as_json()} if made.recipe.has_several_runs else {})
-
-
-def with_upstream(selection: str, assets: Sequence[JobAsset]) -> str:
-    """Expand a `--select` value into `+key` terms, which select each asset with everything upstream of it.
-
-    Raises:
-        UserError: the selection is empty, or a term matches nothing.
-    """
-    from nextscale.assets.selection import select
-
-    return ",".join(f"+{asset.key}" for asset in select(assets, selection or ","))

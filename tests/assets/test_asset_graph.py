@@ -9,9 +9,10 @@ import dagster as dg
 import pytest
 
 from nextscale.assets.execution.build import build_assets
-from nextscale.assets.graph import job_assets, select
+from nextscale.assets.graph import job_assets
 from nextscale.assets.home.project import Project
 from nextscale.assets.partitions import drop_level, partition_keys, upstream_partitions
+from nextscale.assets.selection import select
 from nextscale.assets.tokenize import tokenizer
 from nextscale.infra.errors import UserError
 from nextscale.jobs.tokenize.semantic.settings import SemanticEncoder

@@ -51,7 +51,7 @@ from nextscale.pipelines.pages.app import create_app, open_site
 from nextscale.pipelines.pages.training.launch_queue import LaunchQueue
 from nextscale.pipelines.pages.training.launch_request import prepare_command
 from nextscale.pipelines.workspace.home import resume
-from nextscale.pipelines.workspace.models.trained import find_trained
+from nextscale.pipelines.workspace.models.resolve import find_model
 from nextscale.pipelines.workspace.recipes.drafting import begin, draft
 
 LAST = ["training/pretrain", "evaluation/pretrain/fixed_prompts"]
@@ -453,7 +453,7 @@ def test_a_stale_model_says_why_and_stays_reachable(old):
     assert draws_as_then(old)
     assert f"model: {name}, which is stale" in old.said
     assert draws_as_then(old, "--model", name)
-    assert find_trained(None, model["folder"], None, None).transformer == model["folder"]  # as `serve` does
+    assert find_model(model["folder"]).trained.transformer == model["folder"]  # as `serve` does
     old("export", "--model", name, "-o", "again")
     assert "recipe `small`" in Path("again/README.md").read_text()
     assert old.json("trace", name)["checkpoint"]["stale"]
@@ -755,7 +755,7 @@ def test_a_read_only_home_opens(open_project, release):
         with read_only(old.home):
             assert old.status() == outputs
             assert "training/pretrain" in old("trace", "04.png")
-            assert find_trained(None, model, None, None).transformer == outputs[LAST[0]]["folder"]
+            assert find_model(model).trained.transformer == outputs[LAST[0]]["folder"]
             with pytest.raises(UserError, match="the home is read-only"):
                 old("run")
         assert old.files() == stored

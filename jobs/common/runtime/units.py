@@ -40,9 +40,7 @@ from nextscale.infra.hardware.gpu_reservation import hide_unreserved_gpus
 from nextscale.infra.job import Resources
 from nextscale.infra.launching.local_ray import capacity, ensure_ray, own_ray
 from nextscale.infra.launching.pool_access import call_pool, join_pool, release_idle_actors
-from nextscale.infra.launching.worker_pool import IDLE_SECONDS as IDLE_SECONDS
-from nextscale.infra.launching.worker_pool import MOST_IDLE as MOST_IDLE
-from nextscale.infra.launching.worker_pool import Demand, Lease, Shape, WorkerPool
+from nextscale.infra.launching.worker_pool import IDLE_SECONDS, Demand, Lease, Shape, WorkerPool
 from nextscale.infra.outputs.manifest import Output, Receipt
 from nextscale.infra.preflight import require_version
 from nextscale.infra.reporter import Reporter

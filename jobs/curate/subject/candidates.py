@@ -38,7 +38,7 @@ from nextscale.jobs.curate.catalogue import (
 from nextscale.jobs.curate.pictures.embeddings import read_embeddings
 from nextscale.jobs.curate.pictures.thresholds import encoder_figures, with_thresholds
 from nextscale.jobs.curate.rules import Verdicts, judge
-from nextscale.jobs.curate.subject import JOINT as JOINT
+from nextscale.jobs.curate.subject import JOINT
 from nextscale.jobs.curate.subject.own import read_stated_subject
 from nextscale.jobs.curate.subject.proposals import Bools, propose_all_pairs, propose_near_pairs
 from nextscale.jobs.curate.subject.rules import ADJUSTED, EVIDENCE_FACTOR, IN_LARGE_GROUP, RULES

@@ -43,11 +43,11 @@ def run(spec: JobSpec[GroupSettings], report: Reporter) -> Manifest:
     return publish_decided(spec, report, catalogue, folder, figures, "images")
 
 
-def decide_groups(scores: pa.Table, settings: GroupSettings, seed: int = 0) -> pa.Table:  # noqa: ARG001
+def decide_groups(scores: pa.Table, settings: GroupSettings) -> pa.Table:
     """Filter and deduplicate the images of each group, mark the large groups, and reject lone images.
 
     This sets the columns `status`, `reason`, `detail`, `duplicate_of` and `in_large_group` in the table of
-    measures. `seed` is accepted for earlier callers, and has no effect.
+    measures.
     """
     ordered = scores.sort_by([("group", "ascending"), ("source", "ascending")])
     # The empty table supplies the columns if there is no group.

@@ -30,8 +30,7 @@ from nextscale.jobs.curate.pictures.measures import COLOUR_SIDE, LUMINANCE_SIDE,
 from nextscale.jobs.curate.pictures.settings import Duplicates
 from nextscale.jobs.curate.pictures.thresholds import encoder_figures, with_thresholds
 from nextscale.jobs.curate.stages import publish_decided, read_scores
-from nextscale.jobs.curate.t2i.index.earlier import LOOKS as LOOKS
-from nextscale.jobs.curate.t2i.index.earlier import names_in, open_earlier
+from nextscale.jobs.curate.t2i.index.earlier import LOOKS, names_in, open_earlier
 from nextscale.jobs.curate.t2i.index.hashes import HashSearch
 from nextscale.jobs.curate.t2i.recent_thumbnails import DropThumbnails
 from nextscale.jobs.curate.t2i.settings import DeduplicateSettings

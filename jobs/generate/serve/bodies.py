@@ -59,7 +59,6 @@ def _normalise_prompt(text: str) -> str:
 
 Prompt = Annotated[str, Field(max_length=MAX_CHARACTERS), AfterValidator(_normalise_prompt)]
 Guidance = Annotated[float, Field(**OPTIONS["guidance"].bounds)]
-Temperature = Annotated[float, Field(**OPTIONS["temperature"].bounds)]
 Stop = Annotated[str, Field(min_length=1, max_length=100)]
 
 
@@ -87,14 +86,8 @@ class Body(BaseModel):
     negative_prompt: Prompt = ""
     guidance_scale: Guidance | None = None
     """An alias of `guidance`, the classifier-free guidance scale, as in diffusers."""
-    # Type checkers must see the fields that were released as attributes. A new option needs no line here.
     guidance: Guidance | None = None
-    image_guidance: float | None = None
-    temperature: Temperature | None = None
-    final_temperature: float | None = None
-    skipped_scales: int | None = None
-    top_k: int | None = None
-    top_p: float | None = None
+    """Declared here for type checkers, which do not see the fields that `_with_sampling_fields` adds."""
 
     @model_validator(mode="before")
     @classmethod

@@ -11,8 +11,7 @@ from torch import Tensor, nn
 from torchmetrics.functional.image.lpips import _NoTrainLpips
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.models.state_dicts import StateDict as StateDict
-from nextscale.jobs.common.models.state_dicts import load_weights as load_weights
+from nextscale.jobs.common.models.state_dicts import StateDict, load_weights
 from nextscale.jobs.tokenize.tokenizer.no_init import NoInit
 
 LEAST_SIDE = 16

@@ -16,7 +16,6 @@ allowed in text, E hidden width, C x H x W features of an image.
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from dataclasses import dataclass
 from operator import itemgetter
 
 import numpy as np
@@ -28,14 +27,8 @@ from nextscale.model.scales import ScaleSchedule
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.generation.device_codes import report_divergence, take_scale
 from nextscale.model.transformer.generation.guided_sampling import Drawn, GuidedStates, draw_scale
-from nextscale.model.transformer.generation.sampling import (
-    Branch,
-    SamplingOptions,
-    TextSampling,
-    _uniforms,
-    draw,
-    scale_progress,
-)
+from nextscale.model.transformer.generation.sampling import SamplingOptions, TextSampling, _uniforms, draw
+from nextscale.model.transformer.generation.sampling_options import Branch, scale_progress
 from nextscale.model.transformer.generation.session import Session
 from nextscale.model.transformer.generation.writer import Request, UnfinishedImage, Writer, has_images
 from nextscale.model.transformer.model import NextScaleTransformer
@@ -44,47 +37,10 @@ from nextscale.model.transformer.network.attention import without_cudnn_attentio
 from nextscale.model.transformer.sequence.layout import ImagePart, Part, TextPart, position_count
 from nextscale.model.transformer.sequence.passes import Indices, list_pass_cells
 
-Decode = Callable[..., Tensor]
 Progress = Callable[[int, int, str], None]
 """A progress callback. It gets the number done, the maximum, and the unit (`scales` or `tokens`)."""
 
 _BRANCHES: tuple[Branch, ...] = ("everything", "images", "nothing")
-
-
-@dataclass(frozen=True)
-class GeneratedImages:
-    """The codes [B, N] of generated images, and the decoded images [B, 3, height, width] in [-1, 1]."""
-
-    indices_BN: Tensor
-    images_BCHW: Tensor
-
-
-def generate_images(
-    model: NextScaleTransformer,
-    decode: Decode,
-    prompts: Sequence[Sequence[int]],
-    schedule: ScaleSchedule,
-    sampling: SamplingOptions,
-    seeds: Sequence[int],
-    progress: Progress | None = None,
-) -> GeneratedImages:
-    """Sample one image per prompt, and return its codes and decoded pixels.
-
-    Args:
-        decode: a function from codes [B, N] and a schedule to images, such as `ImageTokenizer.decode`. If
-            scales are skipped, it also gets the number of generated scales.
-        prompts: the text ids of each prompt, without `<boi>`. A prompt may be empty.
-        seeds: one random seed per prompt.
-        progress: a callback that is called after every scale.
-
-    Raises:
-        ValueError: a prompt is longer than the model's context.
-        FloatingPointError: the model's logits are not finite.
-    """
-    indices_BN = generate_indices(model, prompts, schedule, sampling, seeds, progress)
-    scales = [len(schedule.grids) - sampling.skipped_scales] if sampling.skipped_scales else []
-    with torch.no_grad():
-        return GeneratedImages(indices_BN, decode(indices_BN, schedule, *scales))
 
 
 def generate_indices(
@@ -95,7 +51,17 @@ def generate_indices(
     seeds: Sequence[int],
     progress: Progress | None = None,
 ) -> Tensor:
-    """Sample the codes of one image per prompt: [B, N], with 0 in skipped scales. See `generate_images`."""
+    """Sample the codes of one image per prompt: [B, N], with 0 in skipped scales.
+
+    Args:
+        prompts: the text ids of each prompt, without `<boi>`. A prompt may be empty.
+        seeds: one random seed per prompt.
+        progress: a callback that is called after every scale.
+
+    Raises:
+        ValueError: a prompt is longer than the model's context.
+        FloatingPointError: the model's logits are not finite.
+    """
     if not prompts or len(prompts) != len(seeds):
         raise ValueError(f"{len(prompts)} prompts with {len(seeds)} seeds")
     requests = [

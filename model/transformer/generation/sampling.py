@@ -13,9 +13,7 @@ from torch import Tensor
 
 from nextscale.model.portable_ops import copy_to_device
 from nextscale.model.transformer.generation.sampling_options import OPTIONS
-from nextscale.model.transformer.generation.sampling_options import Branch as Branch
 from nextscale.model.transformer.generation.sampling_options import SamplingOptions as SamplingOptions
-from nextscale.model.transformer.generation.sampling_options import scale_progress as scale_progress
 
 _MIN_TEMPERATURE = 1e-18
 """The temperature below which decoding is greedy, because dividing by it could overflow fp32."""

@@ -19,7 +19,8 @@ from torch import Tensor
 
 from nextscale.model.portable_ops import copy_to_device
 from nextscale.model.scales import ScaleSchedule
-from nextscale.model.transformer.generation.sampling import Branch, SamplingOptions, scale_progress
+from nextscale.model.transformer.generation.sampling import SamplingOptions
+from nextscale.model.transformer.generation.sampling_options import Branch, scale_progress
 from nextscale.model.transformer.generation.writer import has_images
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.sequence.layout import ImagePart, Part, pack, position_count, with_begin

@@ -167,13 +167,6 @@ class Session:
             self._texts[row].clear()
         self._recorded = [one for one in self._recorded if set(rows).isdisjoint(one.rows)]
 
-    def set_source(self, row: int, image: ImagePart) -> None:
-        """Remember the features of a sequence's latest image, to condition its next image on, as in editing.
-
-        This does nothing unless the model has the extra input `source`.
-        """
-        self.set_sources({row: image})
-
     def set_sources(self, images: Mapping[int, ImagePart]) -> None:
         """Do what `set_source` does for each row. A GPU handles all images of a schedule in one batch."""
         if "source" not in self.model.config.extra_inputs:

@@ -15,7 +15,7 @@ from torch import Tensor
 from nextscale.model.portable_ops import copy_to_device
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.transformer.config import TransformerConfig
-from nextscale.model.transformer.generation.sampling import Branch
+from nextscale.model.transformer.generation.sampling_options import Branch
 from nextscale.model.transformer.sequence.layout import ImagePart, Part, TextPart, position_count
 
 

@@ -101,13 +101,13 @@ _Command = TypeVar("_Command", bound=Callable[..., None])
 def with_sampling_flags(command: _Command) -> _Command:
     """Give a command a flag for each sampling option, by changing the signature that Typer reads.
 
-    The command receives an option in the parameter of that name if it has one, and otherwise in `**kwargs`.
+    The command receives the options in `**kwargs`.
     """
     signature = inspect.signature(command, eval_str=True)
     parameters = {name: one for name, one in signature.parameters.items() if one.kind is not one.VAR_KEYWORD}
     for name in OPTIONS:
         keyword = inspect.Parameter(name, inspect.Parameter.KEYWORD_ONLY, default=None)
-        parameters[name] = parameters.get(name, keyword).replace(annotation=_sampling_flag(name))
+        parameters[name] = keyword.replace(annotation=_sampling_flag(name))
     command.__signature__ = signature.replace(parameters=list(parameters.values()))  # type: ignore[attr-defined]
     return command
 

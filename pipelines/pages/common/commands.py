@@ -18,7 +18,6 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.system.processes import Child
 from nextscale.pipelines.cli.up import LOOPBACK, next_free
-from nextscale.pipelines.pages.common.running_command import LINES as LINES
 from nextscale.pipelines.pages.common.running_command import RunningCommand
 from nextscale.pipelines.pages.common.running_command import Told as Told
 from nextscale.pipelines.pages.training.launch_queue import LaunchQueue

@@ -22,7 +22,8 @@ from nextscale.assets.home.reviews import REVIEWS
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import Drops
 from nextscale.assets.planner.asset_state import combine_statuses
-from nextscale.assets.planner.plan import StageStatus, State, statuses
+from nextscale.assets.planner.plan import StageStatus, statuses
+from nextscale.assets.planner.status import State
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import SPECS
 from nextscale.infra.files import storage
@@ -341,7 +342,3 @@ class SnapshotCache:
             if manifest := project.find_manifest(folder):
                 return Made(folder, manifest.hash, asset, status.partition, manifest)
         return None
-
-
-Home = SnapshotCache
-"""The earlier name of the class, which users' programs may import."""

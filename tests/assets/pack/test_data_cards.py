@@ -16,9 +16,10 @@ from small_project import small_recipe
 from stage_outputs import folder_recipe
 from support import commit, iter_documents
 
-from nextscale.assets.graph import job_assets, select
+from nextscale.assets.graph import job_assets
 from nextscale.assets.pack.data_cards import card_asset
 from nextscale.assets.planner.plan import materialize_stale
+from nextscale.assets.selection import select
 from nextscale.infra.errors import UserError
 from nextscale.infra.outputs.document import format_id
 from nextscale.infra.outputs.manifest import Output

@@ -16,7 +16,7 @@ from tests.forked_workers import kill_group, warm_python
 from tests.waiting import child_process, wait_until
 
 from nextscale.assets.execution.build import asset_key, build_assets
-from nextscale.assets.execution.sources import raw_key, report_drops
+from nextscale.assets.execution.sources import report_drops
 from nextscale.assets.home.locate import current_drops
 from nextscale.assets.home.project import Project
 from nextscale.assets.planner.plan import StageResult, materialize_stale, statuses
@@ -117,9 +117,9 @@ def test_a_page_shows_counts_reasons_columns_and_pictures(curated: Curated) -> N
 def test_raw_data_has_a_version_per_drop(curated: Curated) -> None:
     project, instance, _ = curated
     assert report_drops(project, instance)["t2i"] == ["t2i-0000", "t2i-0001"]
-    event = latest(instance, raw_key("t2i"), "t2i-0000")
+    event = latest(instance, dg.AssetKey(["raw", "t2i"]), "t2i-0000")
     assert event.metadata["kept"].value == 60
-    raw = dg.AssetRecordsFilter(asset_key=raw_key("t2i"))
+    raw = dg.AssetRecordsFilter(asset_key=dg.AssetKey(["raw", "t2i"]))
     assert len(instance.fetch_materializations(raw, limit=10).records) == 2, "nothing new, nothing said"
 
 

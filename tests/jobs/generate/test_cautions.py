@@ -11,7 +11,7 @@ from nextscale.jobs.common.encoders.int8 import probe_images
 from nextscale.jobs.common.media.images import decode
 from nextscale.jobs.generate.cautions import GarbledImage, check_prompt_words
 from nextscale.jobs.sample_data.scenes.sample import make_sample
-from nextscale.pipelines.workspace.models.trained import find_trained
+from nextscale.pipelines.workspace.models.resolve import find_model
 
 PHOTO = probe_images()[0]
 """Shades and colours that no scene has."""
@@ -60,7 +60,7 @@ def said(call, *arguments, **options):
     ],
 )
 def test_a_prompt_that_another_shipped_model_knows_names_it(model, prompt, advice):
-    (notice,) = check_prompt_words(find_trained(None, model, None, None), prompt)
+    (notice,) = check_prompt_words(find_model(model).trained, prompt)
     assert str(notice).endswith(advice)
 
 

@@ -15,7 +15,7 @@ from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.pack.exchange import publish_chunks, read_chunks
 from nextscale.jobs.pack.inputs import TokenFile
 from nextscale.jobs.pack.records import PLACE, Cost
-from nextscale.jobs.pack.split import FIRST_PACKS, decode_rows, split
+from nextscale.jobs.pack.split import FIRST_PACKS, _decode, split
 from nextscale.jobs.pack.steps import Context
 
 ROWS, ROW_BYTES = 60, 50_000
@@ -66,7 +66,7 @@ def moved(
     finally:
         pa.set_memory_pool(before)
     chunks = (read_chunks(output, "split-00000", n, n + 1, buckets) for n in range(buckets))
-    return [decode_rows(chunk) for chunk in chunks if chunk], pool.max_memory()
+    return [_decode(pa.py_buffer(chunk)) for chunk in chunks if chunk], pool.max_memory()
 
 
 @pytest.mark.parametrize("buckets", [1, 7, 300])

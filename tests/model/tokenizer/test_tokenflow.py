@@ -29,7 +29,8 @@ from torch import Tensor
 
 from nextscale.model.scales import tokenflow
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
-from nextscale.model.tokenizer.tokenflow import convert, read_checkpoint
+from nextscale.model.tokenizer.conversion import read_checkpoint
+from nextscale.model.tokenizer.tokenflow import convert
 
 Pixels = Literal[224, 256, 384]
 

@@ -14,7 +14,6 @@ from nextscale.model.scales import ScaleSchedule
 from nextscale.model.transformer.generation.generate import (
     Request,
     generate,
-    generate_images,
     generate_indices,
 )
 from nextscale.model.transformer.generation.sampling import SamplingOptions, TextSampling
@@ -298,18 +297,12 @@ def test_the_last_scales_can_go_without_guidance() -> None:
     assert guided[start:].argmax(-1).tolist() != alone[start:].argmax(-1).tolist()
 
 
-def test_pictures_come_from_the_decoder_and_progress_is_told() -> None:
+def test_progress_is_reported_after_every_scale() -> None:
     told: list[tuple[int, int, str]] = []
-
-    def decode(indices_BN: Tensor, schedule: ScaleSchedule) -> Tensor:
-        return indices_BN.float().mean(1).view(-1, 1, 1, 1).expand(-1, 3, schedule.height, schedule.width)
-
-    made = generate_images(
-        make_model(), decode, PROMPTS, SMALL, SamplingOptions(), [1, 2, 3], lambda *at: told.append(at)
+    codes = generate_indices(
+        make_model(), PROMPTS, SMALL, SamplingOptions(), [1, 2, 3], lambda *at: told.append(at)
     )
-    assert made.indices_BN.shape == (3, 14)
-    assert made.images_BCHW.shape == (3, 3, 12, 12)
-    assert torch.equal(made.images_BCHW[:, 0, 0, 0], made.indices_BN.float().mean(1))
+    assert codes.shape == (3, 14)
     assert told == [(3, 9, "scales"), (6, 9, "scales"), (9, 9, "scales")]
 
 

@@ -16,7 +16,7 @@ from torch.utils._pytree import tree_leaves
 from nextscale.model.memory import MemoryCounter
 from nextscale.model.scales import square
 from nextscale.model.transformer.generation import chunks, guided_sampling, kv_cache
-from nextscale.model.transformer.generation.generate import generate, generate_images
+from nextscale.model.transformer.generation.generate import generate, generate_indices
 from nextscale.model.transformer.generation.sampling import SamplingOptions
 from nextscale.model.transformer.generation.scoring import code_log_probabilities
 from nextscale.model.transformer.generation.writer import Request
@@ -141,15 +141,13 @@ def test_an_image_that_stops_early_has_the_first_codes_of_the_whole_one():
 
     def images(skipped):
         sampling = SamplingOptions(final_temperature=0.1, final_guidance=4.0, skipped_scales=skipped)
-        return generate_images(
-            model, lambda *how: how[2:], [[1, 2]], WIDE, sampling, [0], lambda *at: told.append(at)
-        )
+        return generate_indices(model, [[1, 2]], WIDE, sampling, [0], lambda *at: told.append(at))
 
     whole, draft, kept = images(0), images(2), WIDE.starts[2]
-    assert draft.indices_BN[:, :kept].equal(whole.indices_BN[:, :kept])
-    assert whole.indices_BN[:, kept:].any()
-    assert not draft.indices_BN[:, kept:].any()
-    assert (whole.images_BCHW, draft.images_BCHW, told[-1]) == ((), (2,), (2, 2, "scales"))
+    assert draft[:, :kept].equal(whole[:, :kept])
+    assert whole[:, kept:].any()
+    assert not draft[:, kept:].any()
+    assert told[-1] == (2, 2, "scales")
     with pytest.raises(ValueError, match="at most 3 can be skipped"):
         images(4)
 

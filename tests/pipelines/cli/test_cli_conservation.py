@@ -12,7 +12,7 @@ from nextscale.infra.config.yaml_model import load_yaml_model
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.jobs.common.recipe import Recipe
-from nextscale.pipelines.cli.run import broken_links
+from nextscale.pipelines.api.conservation import broken_links
 from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 
 ASSETS = {asset.key: asset for asset in job_assets(load_yaml_model(Recipe, str(SHIPPED / "demo.yaml")))}

@@ -18,13 +18,13 @@ import pytest
 import yaml
 from PIL import Image
 
-from nextscale.assets.graph import families_read, job_assets, select
+from nextscale.assets.graph import families_read, job_assets
+from nextscale.assets.selection import select
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.jobs.ingest.sources.discover import list_shards
 from nextscale.jobs.ingest.sources.settings import FolderSource, JsonlSource, PairsSource, Sources
 from nextscale.pipelines.cli.main import main
-from nextscale.pipelines.cli.run import with_upstream
 from nextscale.pipelines.workspace.recipes.drafting import draft
 
 Image.new("RGB", (8, 6)).save(_buffer := io.BytesIO(), "JPEG")
@@ -182,9 +182,7 @@ def test_a_layout_is_recognised_and_the_printed_lines_read_it(inspect, tmp_path,
     lines = {"t2i": {"uri": "."}} | yaml.safe_load(result["recipe"])["sources"]
     assert Sources.model_validate(lines).given()[family] == source
     assets = job_assets(recipe)
-    assert families_read(assets, select(assets, with_upstream(result["command"].split()[-1], assets))) == [
-        family
-    ]
+    assert families_read(assets, select(assets, result["command"].split()[-1], upstream=True)) == [family]
 
 
 @pytest.mark.parametrize("captioned", [False, True])

@@ -23,7 +23,7 @@ from nextscale.jobs.common.formats.schemas import read_format
 from nextscale.jobs.plan.estimate.rates import Rates
 from nextscale.model.hub import commit_of
 from nextscale.pipelines.workspace.home import Workspace
-from nextscale.pipelines.workspace.models.trained import find_trained
+from nextscale.pipelines.workspace.models.resolve import find_model
 from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 from nextscale.pipelines.workspace.work_estimate import recipe_work
 
@@ -285,10 +285,7 @@ def test_flowers_is_fine_tuned_with_settings_of_its_own_which_yield_to_the_users
 
     own, plain = recipe("model.pretrained=flowers"), recipe()
     assert (own.stages["finetune"].optimizer, own.tokens.views.count, own.replay.is_on) == ("muon", 64, False)
-    assert (
-        own.levels["photo"].schedules()
-        == find_trained(None, "flowers", None, None).levels["photo"].schedules()
-    )
+    assert own.levels["photo"].schedules() == find_model("flowers").trained.levels["photo"].schedules()
     assert (plain.stages["finetune"].optimizer, plain.tokens.views) == ("adamw", None)
     changed = recipe("model.pretrained=flowers", "stages.finetune.steps=5", "stages.finetune.lora={rank: 2}")
     assert (changed.stages["finetune"].steps, changed.stages["finetune"].optimizer) == (5, "adamw")

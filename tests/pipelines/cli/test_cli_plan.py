@@ -20,8 +20,9 @@ from nextscale.jobs.plan.estimate.rates import Observed, Rate, Rates, read_rates
 from nextscale.jobs.plan.estimate.settings import Records
 from nextscale.jobs.plan.estimate.sources import survey
 from nextscale.jobs.plan.estimate.work import Step, Work
-from nextscale.pipelines.cli.plan import PAPER_TOKENS, plan, recipe_work
+from nextscale.pipelines.cli.plan import PAPER_TOKENS, plan
 from nextscale.pipelines.workspace.recipes.drafting import draft
+from nextscale.pipelines.workspace.work_estimate import recipe_work
 
 STEP = Step("a", "train.run", (), None, (), False, False, False, 0)
 RATES = Rates(workers_start=20, jobs={"train.run": Rate(start=10, per_record=0.01, per_megapixel=0.1)})

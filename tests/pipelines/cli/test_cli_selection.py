@@ -10,12 +10,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 from made_videos import make_video, moving
 
-from nextscale.assets.graph import families_read, job_assets, select
+from nextscale.assets.graph import families_read, job_assets
+from nextscale.assets.selection import select
 from nextscale.infra.config.yaml_model import load_yaml_model
 from nextscale.infra.errors import UserError
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.pipelines.cli.main import main
-from nextscale.pipelines.cli.run import with_upstream
 from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 
 ASSETS = job_assets(load_yaml_model(Recipe, str(SHIPPED / "demo.yaml")))
@@ -24,7 +24,7 @@ KEYS = [asset.key for asset in ASSETS]
 
 def reach(selection: str) -> list[str]:
     """The assets that the planner makes for a selection."""
-    return [asset.key for asset in select(ASSETS, with_upstream(selection, ASSETS))]
+    return [asset.key for asset in select(ASSETS, selection, upstream=True)]
 
 
 def test_a_key_stops_there_and_takes_what_it_needs() -> None:
@@ -82,7 +82,7 @@ def test_nothing_that_is_needed_is_left_out(terms: list[str]) -> None:
 )
 def test_what_reaches_nothing_says_so(selection: str, message: str) -> None:
     with pytest.raises(UserError) as caught:
-        with_upstream(selection, ASSETS)
+        select(ASSETS, selection)
     assert str(caught.value) == message
 
 
@@ -92,7 +92,7 @@ def test_a_family_without_a_source_says_which_is_missing(selection: str) -> None
     with pytest.raises(
         UserError, match=r"selects nothing. The recipe has no source for it: set sources\.video"
     ):
-        with_upstream(selection, assets)
+        select(assets, selection)
 
 
 def test_only_the_sources_of_a_selection_are_read(

@@ -10,7 +10,7 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.plan.estimate.sources import survey
 from nextscale.pipelines.cli import plan as planning
 from nextscale.pipelines.cli.main import app
-from nextscale.pipelines.workspace.models.trained import find_trained
+from nextscale.pipelines.workspace.models.resolve import find_model
 from nextscale.pipelines.workspace.recipes.drafting import draft
 
 
@@ -55,7 +55,7 @@ def test_a_shipped_model_is_found_in_any_home(tmp_path):
     assert (tmp_path / "frog.png").exists()
     command("export", "--model", "emoji", "-o", "copy")
     assert nextscale.load("./copy", home="home")
-    assert find_trained("home", "emoji", None, None) == find_trained(None, "emoji", None, None)
+    assert find_model("emoji", "home").trained == find_model("emoji").trained
     assert not (tmp_path / "home").exists()
 
 

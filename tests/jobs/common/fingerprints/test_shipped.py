@@ -25,8 +25,7 @@ from nextscale.jobs.tokenize.tokenizer.pretrained import config_of
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.pipelines.cli.models import models
 from nextscale.pipelines.workspace.models import resolve
-from nextscale.pipelines.workspace.models.resolve import other_shipped
-from nextscale.pipelines.workspace.models.trained import find_trained
+from nextscale.pipelines.workspace.models.resolve import find_model, other_shipped
 from nextscale.pipelines.workspace.recipes.drafting import draft
 
 BUILTIN = find_weights("builtin/")
@@ -81,7 +80,7 @@ def test_a_model_that_is_named_by_its_path_keeps_its_released_checksum(name, rel
 def test_a_tokenizer_without_a_separate_decoder_is_stored_once(package):
     assert not (package / "icons/decoder").exists()
     assert torch.equal(load_tokenizer("icons/decoder").codebook(), load_tokenizer("icons/joint").codebook())
-    assert find_trained(None, "icons", None, None).tokenizer == str(package / "icons/joint")
+    assert find_model("icons").trained.tokenizer == str(package / "icons/joint")
 
 
 @pytest.mark.parametrize(("semantic_width", "seed"), [(32, 0), (0, 1)])
@@ -157,7 +156,7 @@ def test_a_server_of_another_default_still_serves_builtin(monkeypatch):
     for module in (shipped_models, resolve):
         monkeypatch.setattr(module, "DEFAULT_MODEL", "icons")
     monkeypatch.setattr("ray.serve.batch", lambda **_: one_by_one)  # Ray's works only in a running deployment
-    default = find_trained(None, None, None, None)
+    default = find_model(None).trained
     replica = Replica(default, Serving(0, 1, 4, 4, None, other_shipped(default)))
     assert replica.names() == ["icons", "builtin"]
 

@@ -9,7 +9,7 @@ from nextscale.jobs.common.models.state_dicts import load_weights
 from nextscale.jobs.curate.pictures.aesthetic import load_predictor
 from nextscale.model.pretrained import load_published
 from nextscale.model.tokenizer.config import TokenizerConfig
-from nextscale.model.tokenizer.tokenflow import read_checkpoint
+from nextscale.model.tokenizer.conversion import read_checkpoint
 
 POINTER = f"version https://git-lfs.github.com/spec/v1\noid sha256:{'0' * 64}\nsize 1234567\n"
 

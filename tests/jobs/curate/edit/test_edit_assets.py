@@ -15,7 +15,7 @@ from nextscale.assets.planner.plan import materialize_stale
 from nextscale.infra.config.settings import prepare_dagster_home
 from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.jobs.common.recipe import Recipe
-from nextscale.pipelines.cli.run import broken_links
+from nextscale.pipelines.api.conservation import broken_links
 from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
 
 EDITS = [

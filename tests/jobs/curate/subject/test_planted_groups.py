@@ -132,7 +132,7 @@ def planted(tmp_path_factory: pytest.TempPathFactory) -> Planted:
 
 
 def fates(scores: pa.Table, settings: GroupSettings) -> dict[str, str]:
-    decided = decide_groups(scores.filter(scores["reason"].is_null()), settings, seed=0)
+    decided = decide_groups(scores.filter(scores["reason"].is_null()), settings)
     rows = [*decided.to_pylist(), *scores.filter(scores["reason"].is_valid()).to_pylist()]
     return {row["source"]: row["reason"] or "kept" for row in rows}
 
@@ -185,7 +185,7 @@ def test_a_picture_in_two_groups_is_two_records_and_one_in_none_is_rejected() ->
     rows = [row(record, shard) for record in records]
     assert [row["reason"] for row in rows] == [None, None, "no_group"]
     assert [row["group"] for row in rows] == ["a", "b", None]
-    decided = decide_groups(pa.Table.from_pylist(rows[:2], schema=SCHEMA), SETTINGS, seed=0)
+    decided = decide_groups(pa.Table.from_pylist(rows[:2], schema=SCHEMA), SETTINGS)
     assert decided["reason"].to_pylist() == ["alone", "alone"]
 
 
@@ -201,7 +201,7 @@ def test_the_fetched_pictures_of_a_page_are_a_group(tmp_path: Path) -> None:
     settings = ScoreSettings(source=OmniCorpusSource(uri="x"), max_bytes=10**6, max_pixels=10**6)
     output = Output(str(tmp_path / "out"))
     (entry,) = measure_shard(Unit("000000", shard), output, measures(settings), "session").files
-    decided = decide_groups(read_table(f"{output.uri}/{entry.path}"), SETTINGS, seed=0).to_pylist()
+    decided = decide_groups(read_table(f"{output.uri}/{entry.path}"), SETTINGS).to_pylist()
     assert [(row["group"], row["reason"]) for row in decided] == [("a", None), ("a", None), ("b", "alone")]
 
 
@@ -236,7 +236,7 @@ def test_captions_tell_which_pairs_share_a_subject(
 @pytest.mark.integration
 def test_pairs_whose_pictures_lie_in_two_shards_are_published(planted: Planted, tmp_path: Path) -> None:
     usable = planted.scores.filter(planted.scores["reason"].is_null())
-    decided = decide_groups(usable, SETTINGS, seed=0)
+    decided = decide_groups(usable, SETTINGS)
     by_group: dict[str, list[dict[str, Any]]] = {}
     for row in kept_rows(decided).to_pylist():
         by_group.setdefault(row["group"], []).append(row)

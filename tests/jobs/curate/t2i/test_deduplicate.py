@@ -17,7 +17,7 @@ from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.pictures import duplicates
 from nextscale.jobs.curate.pictures.duplicates import HashIndex
 from nextscale.jobs.curate.pictures.settings import Duplicates, Embedding
-from nextscale.jobs.curate.t2i.deduplicate import LOOKS
+from nextscale.jobs.curate.t2i.index.earlier import LOOKS
 from nextscale.jobs.curate.t2i.settings import Selection, T2ICuration
 from nextscale.jobs.ingest.sources.settings import FolderSource
 

@@ -15,8 +15,9 @@ from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.curate.pictures.looks import Looks
 from nextscale.jobs.curate.pictures.settings import Duplicates
 from nextscale.jobs.curate.t2i import deduplicate
-from nextscale.jobs.curate.t2i.deduplicate import LOOKS, find_copies
+from nextscale.jobs.curate.t2i.deduplicate import find_copies
 from nextscale.jobs.curate.t2i.index import hashes, runs
+from nextscale.jobs.curate.t2i.index.earlier import LOOKS
 from nextscale.jobs.curate.t2i.similar_images import Embedded, find_similar
 
 

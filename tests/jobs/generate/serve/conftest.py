@@ -17,12 +17,12 @@ from tests.waiting import wait_for_thread
 from nextscale.infra.system.web import Guard
 from nextscale.jobs.generate.serve.api import create_api
 from nextscale.jobs.generate.serve.engine import Engine
-from nextscale.pipelines.workspace.models.trained import find_trained
+from nextscale.pipelines.workspace.models.resolve import find_model
 
 
 @pytest.fixture(scope="package")
 def engine() -> Engine:
-    return Engine(find_trained(None, "builtin", None, None), batch=3)
+    return Engine(find_model("builtin").trained, batch=3)
 
 
 @pytest.fixture(scope="package", params=["here", pytest.param("on Ray Serve", marks=pytest.mark.chaos)])

@@ -13,7 +13,7 @@ import pytest
 from fastapi.testclient import TestClient
 from tests.platforms import needs_linux
 
-from nextscale.assets.execution.sources import raw_key, report_drops
+from nextscale.assets.execution.sources import report_drops
 from nextscale.assets.home.locate import latest
 from nextscale.infra.outputs.formats import NewerFormatError
 from nextscale.jobs.ingest.sources.discover import discover, inventory_of, raw_outputs
@@ -153,7 +153,10 @@ def test_status_dagster_and_the_overview_show_it_as_text(tmp_path, capsys):
     workspace = begin(home, "folder", [f"sources.t2i.uri={folder}"])
     with workspace.open_instance() as instance:
         report_drops(workspace.project(), instance)
-        first, listings = latest(instance, raw_key("t2i")), raw_outputs(workspace.recipe, home, "t2i")
+        first, listings = (
+            latest(instance, dg.AssetKey(["raw", "t2i"])),
+            raw_outputs(workspace.recipe, home, "t2i"),
+        )
         write(folder, "<b>\x1b[2J.md")
         for _ in range(2):
             report_drops(workspace.project(), instance)
