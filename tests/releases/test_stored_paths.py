@@ -15,7 +15,7 @@ ROOT = Path(__file__).parents[2]
 def test_the_stored_name_of_the_dialogue_plugin_loads():
     plugin = Plugin(target="nextscale.jobs.scenes.source:dialogues", options={"count": 1}, version="1")
     with Host(plugin) as host:
-        assert len(list(host.stream(check=lambda record: record))) == 1
+        assert len(list(host.stream(check=len))) == 1
 
 
 @pytest.mark.parametrize("part", ["", "/joint"])
