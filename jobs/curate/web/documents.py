@@ -5,23 +5,32 @@ from __future__ import annotations
 import hashlib
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
-from itertools import chain
+from contextlib import suppress
+from dataclasses import replace
+from functools import cache, partial
 
 import pyarrow as pa
 
+from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import SOURCE_CHANGED
 from nextscale.infra.outputs.document import Document, Segment, TextSegment, format_id, sample_id
+from nextscale.infra.outputs.manifest import read_table
 from nextscale.infra.outputs.splits import SPLIT, split_metadata
 from nextscale.jobs.common.formats.curated_tars import Media
-from nextscale.jobs.compat.earlier_pages import EarlierPages
 from nextscale.jobs.curate.behaviour import ANY_SIZE, Documents
 from nextscale.jobs.curate.documents import picture_segment
 from nextscale.jobs.curate.originals import ShardRows
+from nextscale.jobs.curate.stages import SUFFIX
 from nextscale.jobs.curate.web.cut import cut_page
 from nextscale.jobs.curate.web.score import FAMILY, PICTURE, Row, format_opening, hash_content
 from nextscale.jobs.curate.web.settings import PageLimits
-from nextscale.jobs.ingest.sources.read import read_pages
+from nextscale.jobs.ingest.sources.listings.entries import with_facts
+from nextscale.jobs.ingest.sources.mapped.media import Loader, UnusableError
+from nextscale.jobs.ingest.sources.places import root_of_part
+from nextscale.jobs.ingest.sources.read import has_changed_files, read_pages
 from nextscale.jobs.ingest.sources.settings import Source
+from nextscale.jobs.ingest.sources.shards import Shard
 
 PIECE = pa.struct(
     [
@@ -72,21 +81,53 @@ def list_piece_rows(page: Row) -> list[Row]:
 def build_documents(batch: ShardRows, source: Source) -> Documents:
     """Read a unit's pages again, and yield the document of each row whose content has not changed.
 
-    The row of a whole page gives a document with all of the page's decodable images.
+    The row of a whole page gives a document with all of the page's decodable images. If the reader finds
+    other content in unchanged files, the document gets the text and the images that were measured.
+
+    Raises:
+        UserError: the reader finds other content in a page, and the measured content is not available.
     """
     rows = defaultdict[str, list[Row]](list)
     for row in batch.rows:
         rows[row.get("page") or row["source"]].append(row)
-    earlier = EarlierPages(source, batch.shard)
+    has_changed = cache(partial(has_changed_files, source, batch.shard))
+    measured_texts = cache(partial(_read_measured_texts, batch.shard))
     for page in read_pages(source, batch.shard, ANY_SIZE, frozenset(rows)):
-        files = _index_images(page.images)
+        files, shown = _index_images(page.images), {slot.name for slot in page.slots if not slot.problem}
         for row in () if page.reason == SOURCE_CHANGED else rows.get(page.source, ()):
-            texts = chain([(page.text or "").encode()], earlier.iter_texts(page.source))
-            own = next((one for text in texts if (one := _cut_text(row, text)) is not None), None)
-            absent = [one["name"] for one in row["pictures"] if one["sha256"] not in files]
-            files |= _index_images(earlier.read_images(page.source, absent))
+            own = _cut_text(row, (page.text or "").encode())
+            absent = {one["name"] for one in row["pictures"] if one["sha256"] not in files} - shown
+            is_read_differently = bool(own is None or absent) and not has_changed()
+            if is_read_differently:
+                if own is None:
+                    texts = (_cut_text(row, text) for text in measured_texts()[page.source])
+                    own = next((text for text in texts if text is not None), None)
+                files |= _index_images(_read_listed_images(source, batch.shard, absent))
             if own is not None and all(picture["sha256"] in files for picture in row["pictures"]):
                 yield _interleave(row, own, files)
+            elif is_read_differently:
+                fix = "If you have just edited it, run again. Otherwise, add --rebuild web/scored+"
+                raise UserError("this page no longer gives the content that was measured", page.source, fix)
+
+
+def _read_measured_texts(shard: Shard) -> defaultdict[str, list[bytes]]:
+    """Return the texts of a shard's pages in all outputs of `web/scored`, by the page's name."""
+    texts = defaultdict[str, list[bytes]](list)
+    for file in storage.list_files(storage.join(shard.home, "curated/web/scored")) if shard.home else ():
+        if file.uri.endswith(f"/data/{shard.name}{SUFFIX}"):
+            for row in read_table(file.uri, ["source", "page_text"]).to_pylist():
+                texts[row["source"]].append(row["page_text"] or b"")
+    return texts
+
+
+def _read_listed_images(source: Source, shard: Shard, names: set[str]) -> Iterator[bytes]:
+    """Yield the readable files of a shard that have one of the names."""
+    root = root_of_part(source, shard.part)
+    for listed in shard.files:
+        if root and listed.uri in names:
+            file = with_facts(replace(listed, uri=root.place(listed.uri)), paths=[listed.uri])
+            with suppress(UnusableError):
+                yield Loader(root.folder, [file], file.bytes).read(listed.uri, file.bytes)
 
 
 def _cut_text(row: Row, text: bytes) -> bytes | None:

@@ -66,7 +66,7 @@ def _plan_all_pieces(
         for row in read_table(storage.join(folder, path), ["source", "page_text", FIGURES]).to_pylist():
             if row["source"] in images:
                 own = images[row["source"]]
-                figures = row.get(FIGURES) or [None] * len(own)  # Older measures lack this column.
+                figures = row.get(FIGURES) or [None] * len(own)  # Stored measures may lack this column.
                 own = [image | {"figure": figure} for image, figure in zip(own, figures, strict=True)]
                 yield row["source"], list(plan_pieces(row["page_text"], list_kept(own), limits))
 
