@@ -25,7 +25,14 @@ from nextscale.infra.outputs.document import Family
 from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.infra.system.alive import in_turn
 from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.ingest.sources.discover import discover, inventory_of, raw_asset, raw_outputs
+from nextscale.jobs.curate.scores.settings import score_key
+from nextscale.jobs.ingest.sources.discover import (
+    discover,
+    inventory_of,
+    list_metadata_scores,
+    raw_asset,
+    raw_outputs,
+)
 
 _PARTITIONS_PER_CALL = 10_000
 """The maximum number of partitions that are added to Dagster in one call.
@@ -73,20 +80,22 @@ def report_drops(
     # Discoveries must not overlap. Otherwise a slow discovery could replace a newer listing, or two could add
     # the same drop.
     with in_turn(Path(instance.root_directory, "at_work", project.namespace.name("discovery"))):
-        found = discover(project.recipe, project.home, families, is_in_use=partial(_is_outdated, project))
+        found = discover(project.recipe, project.home, families, is_in_use=partial(_is_in_use, project))
         _update_partitions(project, instance, found, families)
     return {**current_drops(instance, project.namespace), **found}
 
 
-def _is_outdated(project: Project, family: Family) -> bool:
-    """Return whether the stage that measures a family's records reuses older code's output for every drop."""
+def _is_in_use(project: Project, family: Family) -> bool:
+    """Return whether a run reuses the measures of every drop of a family, and their scores of metadata."""
     key = SOURCE_SPECS[family].measuring_stage
-    if key not in (asset.key for asset in job_assets(project.recipe)):
+    if key in project.rebuild or key not in (asset.key for asset in job_assets(project.recipe)):
         return False
+    keys = [key, *(score_key(family, name) for name in list_metadata_scores(project.recipe, family))]
     given = project.recipe.sources.given()
     drops = {one: list(project.find_listings(one)) if one in given else [] for one in FAMILIES}
     locator = Locator(project, drops)
-    return all((place := locator.find(key, drop)) and place.older for drop in drops[family])
+    places = (locator.find(one, drop) for one in keys for drop in drops[family])
+    return all(place and (place.older or place.manifest) for place in places)
 
 
 def _update_partitions(

@@ -1,11 +1,13 @@
-"""A folder that release 0.3.0 misread keeps its listing and its outputs until the user rebuilds them."""
+"""A folder that an older reader has listed keeps its listing and its outputs until the user rebuilds them."""
 
 import json
 import os
+import time
+from dataclasses import replace
 from functools import partial
 
 import pytest
-from ingest.sources.listed_files import put
+from ingest.sources.listed_files import put, strip_to_old_home
 from small_project import small_recipe
 from tests.pipelines.inbox import add_images, encode_image
 
@@ -14,11 +16,20 @@ from nextscale.assets.curate import edit
 from nextscale.assets.home.history.repeats import refuse_repeat
 from nextscale.assets.job_asset import JobAsset
 from nextscale.infra.errors import UserError
-from nextscale.jobs.compat.earlier_listings import EarlierSetting, LimitedSetting
+from nextscale.infra.files import storage
+from nextscale.infra.outputs.formats import NewerFormatError
 from nextscale.jobs.ingest.sources import discover as discovery
 from nextscale.jobs.ingest.sources.discover import discover, raw_outputs
 from nextscale.jobs.ingest.sources.listings.changes import changes_of
 from nextscale.jobs.ingest.sources.pages.image_paths import ImageFinder
+from nextscale.jobs.ingest.sources.published import llava_json
+from nextscale.jobs.ingest.sources.readers import pairs
+from nextscale.jobs.ingest.sources.selection import split_lists
+from nextscale.jobs.ingest.sources.selection.home_selection import HomeSelection, read_selection
+from nextscale.jobs.ingest.sources.shards import Shard
+from nextscale.jobs.ingest.sources.survey import scan
+from nextscale.jobs.ingest.sources.tabular import list_columns
+from nextscale.pipelines.migrate.listings import migrate_listings
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.recipes.drafting import begin
 
@@ -73,8 +84,21 @@ FINGERPRINTS = {
 """The start of the fingerprint that the uncorrected readers gave each layout's listing."""
 
 
+UNREAD = {
+    "image lists": ("images.txt", "prompts.txt"),
+    "video lists": ("videos.txt", "prompts.txt"),
+    "yt-dlp": ("a.info.json",),
+    "sidecars": ("a.json",),
+    "table": ("metadata.csv",),
+}
+"""The files that release 0.3.0 did not read. `FINGERPRINTS` shows that `old_home` imitates that release."""
+
+EVIDENCE = {"0.1.1": ("stamps", "inventory"), "0.3.0": ("stamps",), "0.4.0": ()}
+"""The folders of the raw data that each release did not write yet."""
+
+
 def write_layout(folder, name):
-    family, files = LAYOUTS[name]
+    family, files = ALBUM if name == "album" else LAYOUTS[name]
     put(folder, files)
     for path in files:
         os.utime(folder / path, (1_700_000_000, 1_700_000_000))
@@ -82,18 +106,36 @@ def write_layout(folder, name):
     return family, small_recipe(f"sources.{family}={json.dumps(source)}")
 
 
-def as_earlier_release(patch):
-    patch.setattr(discovery, "_list", partial(discovery._list, setting_type=EarlierSetting))
-    patch.setattr(discovery, "_has_corrected_reader", lambda _source: False)
+def as_older_reader(patch, unread=()):
+    """List without the files whose names end in `unread`, without spans, and without counting videos."""
+    list_selected = scan.list_selected
+
+    def list_as_then(setting, files):
+        listing = list_selected(setting, [file for file in files if not file.uri.endswith(unread)])
+        if setting.family == "video":
+            listing[:] = [replace(shard, records=0) for shard in listing]
+        return listing
+
+    patch.setattr(scan, "list_selected", list_as_then)
+    patch.setattr(list_columns, "span_columns", lambda _rows: None)
+
+
+def list_each_stem_as_an_edit(_source, files):
+    return [Shard("000000", tuple(sorted(files, key=lambda file: os.path.basename(file.uri))), 4)]
 
 
 @pytest.fixture
 def old_home(tmp_path, monkeypatch):
-    def make(name):
+    def make(name, release="0.3.0", unread=None):
         (family, recipe), home = write_layout(tmp_path / "in", name), str(tmp_path / "home")
         with monkeypatch.context() as patch:
-            as_earlier_release(patch)
+            as_older_reader(patch, unread or UNREAD.get(name, ()))
+            if name == "several inputs":
+                patch.setattr(pairs, "list_shards", list_each_stem_as_an_edit)
+            if name == "images":  # Release 0.3.0 ignored this key.
+                patch.setattr(llava_json, "with_pictures", lambda entry, *_: entry)
             discover(recipe, home, [family])
+        strip_to_old_home(tmp_path / "home", None, EVIDENCE[release])
 
         def listed(**options):
             discover(recipe, home, [family], **options)
@@ -105,11 +147,12 @@ def old_home(tmp_path, monkeypatch):
     return make
 
 
+@pytest.mark.parametrize("release", ["0.3.0", "0.4.0"])
 @pytest.mark.parametrize("name", LAYOUTS)
-def test_an_unchanged_folder_keeps_its_listing_while_its_outputs_are_in_use(old_home, name):
-    listed, changes = old_home(name)
+def test_an_unchanged_folder_keeps_its_listing_while_its_outputs_are_in_use(old_home, name, release):
+    listed, changes = old_home(name, release)
     assert not changes().listings
-    assert listed() == FINGERPRINTS[name]
+    assert listed() == listed() == FINGERPRINTS[name]
     corrected = listed(is_in_use=lambda _family: False)
     assert (corrected != FINGERPRINTS[name]) == (name in MISREAD)
     assert listed() == corrected
@@ -125,10 +168,11 @@ def test_a_folder_whose_lists_were_missed_keeps_its_listing_with_a_warning(tmp_p
         return raw_outputs(recipe, home, "t2i"), discovery.inventory_of(recipe, home, "t2i")[1][0].warning
 
     with monkeypatch.context() as patch:
-        patch.setattr(discovery, "_list", partial(discovery._list, setting_type=LimitedSetting))
-        patch.setattr(discovery, "CURRENT_READERS", b"")
+        patch.setattr(split_lists.SplitLists, "_choose_lists", lambda *_: [])
         stored, _ = listed()
+    strip_to_old_home(tmp_path / "home", b"")
     kept, warning = listed()
+    assert listed() == (kept, warning)
     assert kept == stored
     assert "--rebuild t2i/scored+" in warning
     corrected, _ = listed(is_in_use=lambda _family: False)
@@ -146,8 +190,8 @@ def test_a_vault_keeps_the_listing_that_lacks_the_images_of_short_links(tmp_path
 
     with monkeypatch.context() as patch:
         patch.setattr(ImageFinder, "_find_by_end", lambda _self, _end: None)
-        patch.setattr(discovery, "CURRENT_PAGE_READERS", discovery.CURRENT_READERS)
         stored = listed()
+    strip_to_old_home(tmp_path / "home")
     assert listed() == listed() == stored
     assert listed(is_in_use=lambda _family: False) == listed() != stored
 
@@ -157,6 +201,123 @@ def test_a_changed_folder_gets_the_corrected_listing(tmp_path, old_home):
     put(tmp_path / "in", {"target/a.png": "longer"})
     assert (changes().changed, changes().added) == ({"target/a.png"}, {"target/a.json"})
     assert listed() == listed(is_in_use=lambda _family: False) != FINGERPRINTS["sidecars"]
+
+
+def rewrite(path, text, seconds=1_700_000_000):
+    path.write_text(text)
+    os.utime(path, (seconds, seconds))
+
+
+TABLE = "file_name,text\na.png,a kite\n"
+ALBUM = ("t2i", {"a.png": "A", "a.json": "{}", "b.png": "B", "b.txt": "b", "metadata.csv": TABLE})
+CHANGES = {
+    "nothing": lambda folder: None,
+    "an unused file": lambda folder: rewrite(folder / "README.md", "notes"),
+    "an added image": lambda folder: rewrite(folder / "c.png", "C"),
+    "an added caption": lambda folder: rewrite(folder / "a.txt", "a boat"),
+    "a removed caption": lambda folder: (folder / "b.txt").unlink(),
+    "an image": lambda folder: rewrite(folder / "b.png", "C", 1_600_000_000),
+    "an image in the table": lambda folder: rewrite(folder / "a.png", "C", 1_600_000_000),
+    "the table": lambda folder: rewrite(
+        folder / "metadata.csv", TABLE.replace("kite", "boat"), time.time() + 5
+    ),
+}
+
+
+@pytest.mark.parametrize("release", EVIDENCE)
+@pytest.mark.parametrize("change", CHANGES)
+def test_only_a_change_of_a_used_file_ends_an_older_listing(tmp_path, old_home, release, change):
+    listed, _ = old_home("album", release, unread=("a.json",))
+    CHANGES[change](tmp_path / "in")
+    found = listed()
+    assert found == listed()
+    is_kept = found != listed(is_in_use=lambda _family: False)
+    assert is_kept == (change in ("nothing", "an unused file"))
+
+
+def test_a_replaced_table_is_noticed_after_a_failed_discovery(tmp_path, old_home, monkeypatch):
+    listed, _ = old_home("album", "0.4.0", unread=("a.json",))
+    kept = listed()
+    rewrite(tmp_path / "other.csv", TABLE.replace("kite", "boat"))
+    (tmp_path / "other.csv").replace(tmp_path / "in/metadata.csv")  # It has the same size and time.
+    with monkeypatch.context() as patch:
+        patch.setattr(discovery, "publish_shards", lambda *_: 1 / 0)
+        with pytest.raises(ZeroDivisionError):
+            listed()
+    assert listed() != kept
+
+
+def test_an_unchanged_folder_that_the_current_reader_refuses_keeps_its_listing(
+    tmp_path, old_home, monkeypatch
+):
+    def refuse(*_):
+        raise UserError("two columns may have the captions", "metadata.csv")
+
+    listed, _ = old_home("pairs")
+    monkeypatch.setattr(scan, "list_selected", refuse)
+    assert listed() == FINGERPRINTS["pairs"]
+    with pytest.raises(UserError, match="two columns"):
+        listed(is_in_use=lambda _family: False)
+    put(tmp_path / "in", {"target/a.txt": "paint it red"})
+    with pytest.raises(UserError, match="two columns"):
+        listed()
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("changed", [None, "a.png", "metadata.csv"])
+def test_a_bucket_keeps_its_listing_until_an_object_changes(tmp_path, s3_root, monkeypatch, changed):
+    files = ALBUM[1]
+    for name, text in files.items():
+        storage.publish_bytes(f"{s3_root}/in/{name}", text.encode())
+    recipe, home = small_recipe(f"sources.t2i={{kind: folder, uri: {s3_root}/in}}"), str(tmp_path / "home")
+    with monkeypatch.context() as patch:
+        as_older_reader(patch, ("a.json",))
+        discover(recipe, home, ["t2i"])
+    stored = raw_outputs(recipe, home, "t2i")
+    monkeypatch.setattr(discovery, "READERS_VERSION", discovery.READERS_VERSION + 1)
+    if changed:
+        (current,) = tmp_path.glob("home/raw/t2i/current/*.json")
+        os.utime(current, (time.time() - 60,) * 2)  # A bucket's times have whole seconds.
+        text = files[changed].replace("kite", "boat").replace("A", "C")
+        storage.publish_bytes(f"{s3_root}/in/{changed}", text.encode())
+    discover(recipe, home, ["t2i"])
+    assert (raw_outputs(recipe, home, "t2i") == stored) == (changed is None)
+
+
+def test_a_current_listing_is_not_compared_and_a_newer_one_is_refused(old_home, monkeypatch):
+    listed, _ = old_home("captions")
+    listed()
+    monkeypatch.setattr(discovery._OlderListing, "__init__", lambda *_: 1 / 0)
+    assert listed() == FINGERPRINTS["captions"]
+    monkeypatch.setattr(discovery, "READERS_VERSION", discovery.READERS_VERSION - 1)
+    with pytest.raises(NewerFormatError, match=r"\.readers"):
+        listed()
+
+
+@pytest.mark.parametrize(
+    ("marker", "expected"),
+    [(None, (True, True, ("a",))), (b"", (False, True, ("a",))), (b"compound names\n", (False, False, ()))],
+)
+def test_the_migration_states_which_splits_a_home_trains_on(tmp_path, marker, expected):
+    names = ("t2i/current/a.json", "t2i/current/b.json", "t2i/current/b.compounds", "edit/stamps/a.parquet")
+    put(tmp_path / "raw", dict.fromkeys(names, "{}"))
+    strip_to_old_home(tmp_path, marker)
+    put(
+        tmp_path / "raw",
+        dict.fromkeys(("t2i/current/c.json", "web/current/d.json", "web/current/d.readers"), "1"),
+    )
+    migrate_listings(home := str(tmp_path))
+    assert tuple(dict(read_selection(home, "t2i")).values()) == expected
+    assert read_selection(home, "edit") == read_selection(home, "web") == HomeSelection()
+
+
+def test_a_damaged_marker_or_selection_is_named(tmp_path):
+    put(tmp_path / "raw/t2i", {"current/a.json": "{}", "uses-splits": "compou"})
+    with pytest.raises(UserError, match="raw/t2i/uses-splits"):
+        migrate_listings(str(tmp_path))
+    put(tmp_path / "raw/t2i", {"selection.json": "{"})
+    with pytest.raises(UserError, match=r"raw/t2i/selection\.json"):
+        read_selection(str(tmp_path), "t2i")
 
 
 def test_a_folder_that_the_current_readers_have_listed_notices_a_new_sidecar(tmp_path, old_home):
@@ -182,9 +343,10 @@ def test_misread_outputs_are_outdated_until_they_are_rebuilt(ray_session, tmp_pa
         return {one.asset: one.counts.kept for one in outputs if not one.reused}
 
     with monkeypatch.context() as patch:
-        as_earlier_release(patch)
+        as_older_reader(patch, ("a.json",))
         patch.setattr(edit, "add_correction", lambda fields, *_: fields)
         assert build() == {"edit/scored": 2, "edit/size_matched": 1}
+    strip_to_old_home(tmp_path / "home")
     assert build() == {}
     workspace = Workspace(project.home, project.recipe)
     (scored,) = (one for one in workspace.statuses() if one.asset == "edit/scored")
@@ -198,3 +360,32 @@ def test_misread_outputs_are_outdated_until_they_are_rebuilt(ray_session, tmp_pa
         with pytest.raises(UserError, match="newer code rebuilt edit/scored"):
             refuse_repeat(project, place)
     assert build() == {"edit/size_matched": 2}
+
+
+@pytest.mark.parametrize("cause", ["a changed file", "a rebuild", "a score of metadata"])
+def test_a_raised_version_keeps_the_outputs_of_an_unchanged_folder(ray_session, tmp_path, monkeypatch, cause):
+    put(
+        tmp_path / "in",
+        {"a.png": encode_image(1), "a.json": '{"caption": "a kite"}', "b.png": encode_image(2)},
+    )
+    home, settings = (
+        str(tmp_path / "home"),
+        [f"sources.t2i.uri={tmp_path / 'in'}", "replay=null", "metrics=null"],
+    )
+    begin(home, "finetune", settings)
+
+    def build(**options):
+        project = nextscale.Project(home=home)
+        is_built = any(not one.reused for one in project.build("t2i/scored", **options).outputs)
+        return is_built, "a kite" in project.catalogue("t2i/scored")["caption"].to_pylist()
+
+    with monkeypatch.context() as patch:
+        as_older_reader(patch, ("a.json",))
+        assert build() == (True, False)
+    monkeypatch.setattr(discovery, "READERS_VERSION", discovery.READERS_VERSION + 1)
+    assert build() == (False, False)
+    if cause == "a changed file":
+        put(tmp_path / "in", {"b.png": encode_image(3)})
+    elif cause == "a score of metadata":
+        begin(home, "finetune", [*settings, 'curation.t2i.scores={l: {target: "builtin:licence"}}'])
+    assert build(rebuild="t2i/scored" if cause == "a rebuild" else None) == (True, True)

@@ -18,7 +18,7 @@ from nextscale.jobs.ingest.sources.shards import Shard, contents
 _FORMAT = 1
 """The format version of the cache entries that point to a shard's latest download.
 
-It is not written while it is 1, because release 0.1.1 refuses unknown keys.
+An entry without the key `format` has version 1.
 """
 
 

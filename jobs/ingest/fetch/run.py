@@ -62,7 +62,7 @@ def run(spec: JobSpec[FetchSettings], report: Reporter) -> Manifest:
     receipts = run_units(output, units, work, report, spec.resources, noun=noun)
     published = [file for receipt in receipts for file in receipt.files]
     ledgers = [storage.join(output.uri, file.path) for file in published if file.path.endswith(LEDGER)]
-    # Units that an earlier release finished lack the column `hosts`.
+    # A stored ledger may lack the column `hosts`.
     catalogue = merge_sorted(map(read_table, ledgers), "source")
     links = _list_links(output, published, catalogue)
     _require_network(spec, shards, links)

@@ -11,79 +11,61 @@ added or removed, all later shards therefore change, and the results of their re
 `raw/<family>/stamps/` reveal local files that were replaced by other files of the same size and time (see
 `stamps`).
 
-A corrected reader may list an unchanged folder differently. The folder then keeps its stored listings while
-their outputs are in use. `raw/<family>/current/<source>.corrected` says which readers have listed a
-source.
-
-`raw/<family>/uses-splits` marks a family that has always been listed with its splits and without masks (see
-`selection`). A family with listings but without this file keeps all its data, so that nothing trains again.
-If the file is empty, the family was first listed before compound names of splits, such as `testdev`, were
-recognised. It then goes on without them, except in a source that has new settings with `splits`, which
-`raw/<family>/current/<source>.compounds` marks.
+A changed reader may list an unchanged folder differently, which would make every output stale. So
+`raw/<family>/current/<source>.readers` states the `READERS_VERSION` that made a source's listings. Listings
+of an older version stay current while their outputs are in use and the source's files are unchanged.
 """
 
 from __future__ import annotations
 
 import json
 import logging
-from collections.abc import Callable, Container, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from dataclasses import dataclass, field, replace
-from functools import lru_cache, partial
+from functools import cached_property, lru_cache
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.families import BASE_FAMILY
+from nextscale.infra.families import BASE_FAMILY, SOURCE_SPECS
 from nextscale.infra.files import storage
 from nextscale.infra.files.walk import BROKEN_LINK
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.document import Family
-from nextscale.infra.outputs.formats import require_json_format
-from nextscale.infra.outputs.manifest import MANIFEST, Manifest, Output, digest, fingerprint, read_manifest
+from nextscale.infra.outputs.formats import require_format, require_json_format
+from nextscale.infra.outputs.manifest import MANIFEST, Manifest, Output, digest, fingerprint
 from nextscale.infra.system.terminal_text import printable
 from nextscale.jobs.common.fingerprints.places import as_compared
 from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.compat.earlier_listings import (
-    CORRECTED_SOURCES,
-    CURRENT_PAGE_READERS,
-    CURRENT_READERS,
-    find_earlier_setting,
-)
-from nextscale.jobs.compat.earlier_pages import EarlierPageSetting
 from nextscale.jobs.ingest.sources import is_text
 from nextscale.jobs.ingest.sources.listings.changed_files import is_missing_file
-from nextscale.jobs.ingest.sources.listings.entries import without_columns
-from nextscale.jobs.ingest.sources.listings.stamps import revise_versions
+from nextscale.jobs.ingest.sources.listings.stamps import read_stamped_files, revise_versions
+from nextscale.jobs.ingest.sources.listings.unchanged import Contents, Folder, is_unchanged
 from nextscale.jobs.ingest.sources.places import Root, place_of
 from nextscale.jobs.ingest.sources.read import reader_of
-from nextscale.jobs.ingest.sources.settings import (
-    FolderSource,
-    Listed,
-    Mix,
-    OneSource,
-    PageFolderSource,
-    Source,
-    part_of,
-)
+from nextscale.jobs.ingest.sources.selection.home_selection import HomeSelection, read_selection
+from nextscale.jobs.ingest.sources.settings import Listed, Mix, OneSource, Source
 from nextscale.jobs.ingest.sources.shards import Shard, publish_shards, read_shards
 from nextscale.jobs.ingest.sources.survey.advice import NoRecordsError
 from nextscale.jobs.ingest.sources.survey.inventory import (
     InventoryEntry,
     Summary,
     publish_inventory,
+    read_entries,
     read_summaries,
 )
 from nextscale.jobs.ingest.sources.survey.scan import Scan, scan, tree_of
 from nextscale.jobs.ingest.sources.survey.setting import Setting
+from nextscale.jobs.ingest.sources.survey.tree import Tree
 
 VERSION = "2"
 
+READERS_VERSION = 1
+"""The version of the code that lists files. Raise it if a reader lists any unchanged source differently.
+
+It enters no fingerprint. A reader must still read the shards that its older versions have listed.
+"""
+
 CORRECTS = "corrects"
-"""The manifest metadata key with the fingerprint of an earlier reader's listing of the same files."""
-
-_HAS_SIDECARS = "lists_sidecars"
-"""The manifest metadata key that marks listings which include `.json` sidecar files, as since 0.3.0."""
-
-_KNOWS_COMPOUNDS = b"compound names\n"
-"""The content of `uses-splits` for a family that has always been listed with splits such as `testdev`."""
+"""The manifest metadata key with the fingerprint of an older reader's listing of the same files."""
 
 _ATTEMPTS = 5
 """The maximum number of attempts to list a source whose files vanish before the reader opens them."""
@@ -106,6 +88,116 @@ class _ListedSource:
     """The URI of each file-based part of the source, in the same order as the parts' `summaries`."""
 
 
+@dataclass
+class _OlderListing:
+    """A source's stored listings, which an older version of the readers made."""
+
+    recipe: Recipe
+    home: str
+    family: Family
+    fingerprints: dict[str, str]
+    """The fingerprint of each drop's listing, by drop name."""
+
+    @classmethod
+    def find(cls, recipe: Recipe, home: str, family: Family) -> _OlderListing | None:
+        """Return a family's stored listings, or None if there are none or the current readers made them."""
+        source = recipe.sources.given()[family]
+        if not _has_files(source) or _read_readers_version(home, family, source) == READERS_VERSION:
+            return None
+        fingerprints = _read_fingerprints(home, family, source)
+        return cls(recipe, home, family, fingerprints) if fingerprints else None
+
+    @cached_property
+    def new(self) -> _ListedSource | UserError:
+        """The result of the current readers, or the error with which they refuse the source."""
+        try:
+            return _list(self._owner, self._source, self.home, _settings(self.recipe))
+        except UserError as error:
+            if isinstance(error.__cause__, OSError):
+                raise
+            return error
+
+    @cached_property
+    def can_stay(self) -> bool:
+        """Whether the current readers would change the listings, although no file has changed.
+
+        All drops are compared together, because a reader may move records from one drop to another.
+        """
+        new = None if isinstance(self.new, UserError) else Contents(self.new.shards, self.new.entries)
+        drops = _drops(self._source, self.family, list(new.shards) if new else [])
+        if self.fingerprints == {drop: _name(self.family, self._source, one) for drop, one in drops.items()}:
+            return False
+        if not all(storage.exists(storage.join(folder, MANIFEST)) for folder in self._outputs):
+            return False
+        listed = storage.modified(_current_uri(self.home, self.family, self._source))
+        return is_unchanged([self._survey(*one) for one in self._trees], self.stored, new, listed)
+
+    @cached_property
+    def stored(self) -> Contents:
+        """The stored shards of all drops, and the stored inventory."""
+        shards = [shard for folder in self._outputs for shard in read_shards(folder)]
+        return Contents(shards, read_entries(_inventory_uri(self.home, self.family, self._source)))
+
+    def require_new(self) -> _ListedSource:
+        """Return the result of the current readers, or raise their error."""
+        if isinstance(self.new, UserError):
+            raise self.new
+        return self.new
+
+    def keep(self) -> _ListedSource:
+        """Return the stored shards and inventory, with a warning that says how to get the new listing."""
+        new = _ListedSource() if isinstance(self.new, UserError) else self.new
+        warning = (
+            "this home keeps the listing that an older reader made, and the current reader "
+            + (f"stops ({printable(self.new.what)})" if isinstance(self.new, UserError) else "differs")
+            + ". Captions or splits may be missing, so test data may be trained on. To list the source "
+            f"again: --rebuild {SOURCE_SPECS[self.family].measuring_stage}+"
+        )
+        others = {one.part: f". {one.warning}" for one in new.summaries if one.warning}
+        stored = read_summaries(_inventory_uri(self.home, self.family, self._source))
+        summaries = [
+            one.model_copy(update={"warning": warning + others.get(one.part, "")})
+            for one in stored or new.summaries
+        ]
+        uris = [dict(_parts(self._source)[one.part])["uri"] for one in summaries]
+        return _ListedSource(
+            list(self.stored.shards), list(self.stored.entries or new.entries), summaries, uris
+        )
+
+    def record_stamps(self) -> None:
+        """Update the stamps. They are the evidence for `can_stay`, so call this after all other writes."""
+        for setting, tree in self._trees if self._owner == self.family else ():
+            _revise(
+                setting, tree, _stamps_uri(self.home, self.family, self._source, setting.part), record=True
+            )
+
+    def _survey(self, setting: Setting, tree: Tree) -> Folder:
+        revised = _revise(setting, tree, _stamps_uri(self.home, self._owner, self._source, setting.part))
+        files = [replace(file, uri=setting.root.name(file.uri)) for file in revised.files]
+        # A family that reuses another's source has no stamps, and the other's may be newer than its listing.
+        stamps = _stamps_uri(self.home, self.family, self._source, setting.part)
+        return Folder(setting.root, files, read_stamped_files(stamps))
+
+    @cached_property
+    def _trees(self) -> list[tuple[Setting, Tree]]:
+        own = (one for one in _settings(self.recipe) if one.family == self._owner)
+        return [(setting, tree_of(setting, self.home)) for setting in own]
+
+    @property
+    def _outputs(self) -> list[str]:
+        area = storage.join(self.home, raw_asset(self.family))
+        drops = sorted(self.fingerprints, key=lambda drop: (len(drop), drop))
+        return [storage.join(area, drop, self.fingerprints[drop]) for drop in drops]
+
+    @property
+    def _source(self) -> Source:
+        return self.recipe.sources.given()[self.family]
+
+    @property
+    def _owner(self) -> Family:
+        return _owner(self.recipe, self.family)
+
+
 def raw_asset(family: str) -> str:
     """Return the asset key of a family's raw data, `raw/<family>`."""
     return f"raw/{family}"
@@ -122,8 +214,8 @@ def discover(
 
     Args:
         families: the families whose sources are listed, or None for all.
-        is_in_use: a function that returns whether the outputs that older code built from a family's stored
-            listings will be reused. If so, an unchanged source keeps the listings of an earlier reader.
+        is_in_use: a function that returns whether the outputs of a family's stored listings will be reused.
+            If so, an unchanged source keeps the listings of an older version of the readers.
 
     Raises:
         NoDataYetError: a source is empty, and the home has never listed it.
@@ -134,43 +226,50 @@ def discover(
     for family, source in recipe.sources.given().items():
         if families is not None and family not in families:
             continue
-        owner = _owner(recipe, family)
-        earlier = _list_with_earlier_readers(recipe, home, family, record=True)
-        if earlier and is_in_use(family):
-            result = _log_summaries(earlier)
+        owner, older = _owner(recipe, family), _OlderListing.find(recipe, home, family)
+        corrected = older.fingerprints if older and older.can_stay else {}
+        if older and corrected and is_in_use(family):
+            result = _log_summaries(older.keep())
+            _publish_inventory(home, family, source, result)
         else:
             if owner not in listed:
-                listed[owner] = _list_unless_empty(recipe, home, owner)
+                listed[owner] = (
+                    _log_summaries(older.require_new()) if older else _list_unless_empty(recipe, home, owner)
+                )
             result = listed[owner]
-        _require_mounted_folders(recipe, home, family, result.entries)
-        drops = _drops(recipe, home, family, result.shards)
-        if not _was_listed(home, family) and not _keeps_all_files(home, owner):
-            # This comes before the first listing, so that an interrupted discovery is not taken for an old
-            # one.
-            storage.publish_if_changed(_splits_marker_uri(home, family), _KNOWS_COMPOUNDS)
-        is_new = _has_split_settings(source) and not storage.exists(_current_uri(home, family, source))
-        if is_new and _predates_compounds(home, family):
-            storage.publish_if_changed(_compounds_marker_uri(home, family, source), b"")
-        corrected = _read_fingerprints(home, family, source) if earlier else {}
-        stored = {file.uri for file in storage.list_files(storage.join(home, raw_asset(family)))}
-        current = {
-            drop: _publish(home, family, source, drop, some, stored, corrected.get(drop))
-            for drop, some in drops.items()
-        }
-        text = json.dumps(current, indent=1, sort_keys=True)
-        # Reading the file first also raises if a newer release wrote it, so it is not overwritten.
-        place = _current_uri(home, family, source)
-        if _read_current(place) != text.encode() or not (current or storage.exists(place)):
-            storage.publish_bytes(place, text.encode())
-        marker = _marker_uri(home, family, source)
-        if result is not earlier and _has_corrected_reader(source):
-            storage.publish_if_changed(
-                marker, CURRENT_PAGE_READERS if _has_pages(source) else CURRENT_READERS
-            )
-        if result.summaries:
-            publish_inventory(_inventory_uri(home, family, source), result.entries, result.summaries)
-        found[family] = list(drops)
+            _require_mounted_folders(recipe, home, family, result.entries)
+            _publish_source(home, family, source, result, corrected)
+        if older:
+            older.record_stamps()
+        found[family] = list(_drops(source, family, result.shards))
     return found
+
+
+def _publish_source(
+    home: str, family: Family, source: Source, result: _ListedSource, corrected: Mapping[str, str]
+) -> None:
+    """Write the listings that the current readers made, and make them the source's current listings.
+
+    `corrected` has the fingerprint of an older reader's listing of the same files, by drop name.
+    """
+    stored = {file.uri for file in storage.list_files(storage.join(home, raw_asset(family)))}
+    current = {
+        drop: _publish(home, family, source, drop, some, stored, corrected.get(drop))
+        for drop, some in _drops(source, family, result.shards).items()
+    }
+    text = json.dumps(current, indent=1, sort_keys=True)
+    # Reading the file first also raises if a newer release wrote it, so it is not overwritten.
+    place = _current_uri(home, family, source)
+    if _read_current(place) != text.encode() or not (current or storage.exists(place)):
+        storage.publish_bytes(place, text.encode())
+    _publish_inventory(home, family, source, result)
+    if _has_files(source):
+        storage.publish_if_changed(_readers_uri(home, family, source), b"%d\n" % READERS_VERSION)
+
+
+def _publish_inventory(home: str, family: Family, source: Source, result: _ListedSource) -> None:
+    if result.summaries:
+        publish_inventory(_inventory_uri(home, family, source), result.entries, result.summaries)
 
 
 def _list_unless_empty(recipe: Recipe, home: str, family: Family) -> _ListedSource:
@@ -179,8 +278,10 @@ def _list_unless_empty(recipe: Recipe, home: str, family: Family) -> _ListedSour
     A source that once had records still raises, because a disk that is not mounted must not retrain a model.
     """
     source = recipe.sources.given()[family]
+    # The stamps of an older listing must stay as they are until that listing has been checked.
+    record = _OlderListing.find(recipe, home, family) is None
     try:
-        return _log_summaries(_list(family, source, home, _settings(recipe), record=True))
+        return _log_summaries(_list(family, source, home, _settings(recipe), record=record))
     except UserError as error:
         if not recipe.may_leave_out(family) or _read_fingerprints(home, family, source):
             raise
@@ -219,10 +320,12 @@ def is_left_out(recipe: Recipe, home: str, family: Family) -> bool:
 
 def list_drops(recipe: Recipe, home: str, family: Family) -> dict[str, list[Shard]]:
     """Return the shards of each drop as `discover` would list them now, without writing or logging."""
-    found = _list_with_earlier_readers(recipe, home, family) or _list(
-        _owner(recipe, family), recipe.sources.given()[family], home, _settings(recipe)
-    )
-    return _drops(recipe, home, family, found.shards)
+    source, older = recipe.sources.given()[family], _OlderListing.find(recipe, home, family)
+    if older and older.can_stay:
+        return _drops(source, family, list(older.stored.shards))
+    owner = _owner(recipe, family)
+    found = older.require_new() if older else _list(owner, source, home, _settings(recipe))
+    return _drops(source, family, found.shards)
 
 
 def raw_output(recipe: Recipe, home: str, family: Family, drop: str) -> str:
@@ -246,7 +349,13 @@ def raw_outputs(recipe: Recipe, home: str, family: Family) -> dict[str, str]:
 def identify_listing(recipe: Recipe, family: Family) -> str:
     """Return a key that is equal for recipes in which discovery lists a family's source in the same way."""
     source = recipe.sources.given()[family].model_dump(mode="json")
-    return digest([family, source, _needs_metadata(recipe, family)])
+    return digest([family, source, bool(list_metadata_scores(recipe, family))])
+
+
+def list_metadata_scores(recipe: Recipe, family: Family) -> list[str]:
+    """Return the names of a family's scores of metadata. An older reader's listing may lack that metadata."""
+    scores = getattr(getattr(recipe.curation, family), "scores", {})
+    return [name for name, one in scores.items() if one.of == "metadata"]
 
 
 def list_shards(family: str, source: Source) -> list[Shard]:
@@ -261,11 +370,11 @@ def list_shards(family: str, source: Source) -> list[Shard]:
 def inventory_of(recipe: Recipe, home: str, family: Family) -> tuple[str, list[Summary]]:
     """Return the URI of a source's file inventory, and a summary per part, as of the last discovery.
 
-    Generated parts have no summary. Neither has a source that only an earlier release has listed.
+    Generated parts have no summary. Neither has a source whose inventory is missing.
     """
     source = recipe.sources.given()[family]
     uri = _inventory_uri(home, family, source)
-    return uri, read_summaries(uri) if any(isinstance(one, Listed) for one in _parts(source).values()) else []
+    return uri, read_summaries(uri) if _has_files(source) else []
 
 
 def inventories(recipe: Recipe, home: str) -> dict[Family, tuple[str, list[Summary]]]:
@@ -290,73 +399,14 @@ def _settings(recipe: Recipe) -> list[Setting]:
     return [Setting(family, one, part) for family, part, one in parts if isinstance(one, Listed)]
 
 
-def _has_corrected_reader(source: Source) -> bool:
-    return any(isinstance(one, (*CORRECTED_SOURCES, PageFolderSource)) for one in _parts(source).values())
+def _has_files(source: Source) -> bool:
+    return any(isinstance(one, Listed) for one in _parts(source).values())
 
 
-def _has_pages(source: Source) -> bool:
-    return any(isinstance(one, PageFolderSource) for one in _parts(source).values())
-
-
-def _list_with_earlier_readers(
-    recipe: Recipe, home: str, family: Family, *, record: bool = False
-) -> _ListedSource | None:
-    """List a source as an earlier release did, and return the result if it equals the stored listings.
-
-    The result is None if the source has changed, or if the current readers have ever listed it. All drops are
-    compared together, because a corrected reader may move records from one drop to another.
-    """
-    source = recipe.sources.given()[family]
-    if not _has_corrected_reader(source):
-        return None
-    marker = storage.find_bytes(_marker_uri(home, family, source))
-    if not (earlier := find_earlier_setting(marker, _has_pages(source))):
-        return None
-    if not (current := _read_fingerprints(home, family, source)):
-        return None
-    make_setting: Callable[..., Setting] = earlier
-    if _has_pages(source):
-        listings, inventory = raw_outputs(recipe, home, family).values(), _inventory_uri(home, family, source)
-        make_setting = partial(EarlierPageSetting, listings=tuple(listings), inventory=inventory)
-    try:
-        found = _list(_owner(recipe, family), source, home, _settings(recipe), make_setting, record=record)
-    except UserError as error:
-        # A storage failure does not show that the source has changed.
-        if isinstance(error.__cause__, OSError):
-            raise
-        return None
-    drops = _drops(recipe, home, family, found.shards)
-    return found if current == {drop: _name(family, source, some) for drop, some in drops.items()} else None
-
-
-def _drops(recipe: Recipe, home: str, family: Family, shards: list[Shard]) -> dict[str, list[Shard]]:
-    """Group a source's shards into drops, keyed by drop name.
-
-    Releases before 0.3.0 listed neither the `.json` beside an image nor a table without captions. A drop that
-    they listed may have been trained on, so it keeps that listing until its images change, unless a score
-    needs the metadata.
-    """
-    source = recipe.sources.given()[family]
-    size, current = source.drop_shards, raw_outputs(recipe, home, family)
-    drops = {f"{family}-{n // size:04d}": shards[n : n + size] for n in range(0, len(shards), size)}
-    for drop in () if _needs_metadata(recipe, family) else drops.keys() & current:
-        bare = [_without_metadata(source, shard) for shard in drops[drop]]
-        is_same = bare != drops[drop] and current[drop].endswith(_name(family, source, bare))
-        if is_same and _HAS_SIDECARS not in read_manifest(current[drop]).metadata:
-            drops[drop] = bare
-    return drops
-
-
-def _needs_metadata(recipe: Recipe, family: Family) -> bool:
-    scores = getattr(getattr(recipe.curation, family), "scores", {})
-    return any(one.of == "metadata" for one in scores.values())
-
-
-def _without_metadata(source: Source, shard: Shard) -> Shard:
-    if not isinstance(part_of(source, shard.part), FolderSource):
-        return shard
-    files = (without_columns(file) for file in shard.files if not file.uri.lower().endswith(".json"))
-    return replace(shard, files=tuple(files))
+def _drops(source: Source, family: Family, shards: list[Shard]) -> dict[str, list[Shard]]:
+    """Group a source's shards into drops, keyed by drop name."""
+    size = source.drop_shards
+    return {f"{family}-{n // size:04d}": shards[n : n + size] for n in range(0, len(shards), size)}
 
 
 def _name(family: Family, source: Source, shards: list[Shard]) -> str:
@@ -374,7 +424,6 @@ def _list(
     source: Source,
     home: str | None = None,
     settings: Sequence[Setting] = (),
-    setting_type: Callable[..., Setting] = Setting,
     *,
     record: bool = False,
 ) -> _ListedSource:
@@ -386,9 +435,11 @@ def _list(
     found = _ListedSource()
     for part, one in _parts(source).items():
         if isinstance(one, Listed):
-            keeps_all_files = home is not None and _keeps_all_files(home, family)
-            ignores_compounds = home is not None and _ignores_compounds(home, family, source, one)
-            setting = setting_type(family, one, part, keeps_all_files, ignores_compounds)
+            selection = read_selection(home, family) if home else HomeSelection()
+            ignores_compounds = selection.ignores_compounds and (
+                one.splits is None or _source_id(source) in selection.sources_ignoring_compounds
+            )
+            setting = Setting(family, one, part, selection.keeps_all_files, ignores_compounds)
             others = [other for other in settings if other.source is not one]
             stamps = _stamps_uri(home, family, source, part) if home else None
             try:
@@ -413,17 +464,21 @@ def _scan_part(
     """List one part of a source, and start again if a file vanishes meanwhile."""
     attempts_left = _ATTEMPTS
     while True:
-        tree = tree_of(setting, home)
-        # `scan` refuses names that are not UTF-8, which the table of stamps cannot store.
-        is_storable = all(is_text(file.uri) for file in tree.files)
-        if stamps and is_storable and not storage.is_remote(setting.root.folder):
-            tree = replace(tree, files=revise_versions(tree.files, setting.root, stamps, record=record))
+        tree = _revise(setting, tree_of(setting, home), stamps, record=record)
         try:
             return scan(setting, tree, others)
         except (UserError, OSError) as error:
             attempts_left -= 1
             if not attempts_left or not is_missing_file(error):
                 raise
+
+
+def _revise(setting: Setting, tree: Tree, stamps: str | None, *, record: bool = False) -> Tree:
+    """Give a new version to each local file that was replaced, according to the table `stamps`."""
+    # `scan` refuses names that are not UTF-8, which the table of stamps cannot store.
+    if not stamps or storage.is_remote(setting.root.folder) or not all(is_text(f.uri) for f in tree.files):
+        return tree
+    return replace(tree, files=revise_versions(tree.files, setting.root, stamps, record=record))
 
 
 def _with_relative_names(shard: Shard, root: Root) -> Shard:
@@ -457,7 +512,7 @@ def _publish(
     """Write one drop's listing of shards and files to the home, and return the listing's fingerprint.
 
     Nothing is written if the listing's manifest is among `stored`, the URIs of the files that exist already.
-    `corrects` is the fingerprint of an earlier reader's listing of the same files, if there is one.
+    `corrects` is the fingerprint of an older reader's listing of the same files, if there is one.
     """
     asset, name = raw_asset(family), _name(family, source, shards)
     output = Output(storage.join(home, asset, drop, name))
@@ -476,7 +531,6 @@ def _publish(
                 "shards": len(shards),
                 "files": entry.rows,
                 "bytes": sum(sizes.values()),
-                _HAS_SIDECARS: True,
                 **({CORRECTS: corrects} if corrects else {}),
             },
         )
@@ -493,45 +547,16 @@ def _read_fingerprints(home: str, family: Family, source: Source) -> dict[str, s
     return dict(json.loads(_read_current(_current_uri(home, family, source))))
 
 
-def _was_listed(home: str, family: str) -> bool:
-    return bool(set(storage.list_folders(storage.join(home, raw_asset(family)))) - {"stamps"})
+def _read_readers_version(home: str, family: Family, source: Source) -> int:
+    """Return the version of the readers that made a source's listings, or 0 if it is not known."""
+    text = (storage.find_bytes(uri := _readers_uri(home, family, source)) or b"").strip()
+    version = int(text) if text.isdigit() else 0
+    require_format(version, READERS_VERSION, "the listing of the source", uri)
+    return version
 
 
-def _keeps_all_files(home: str, family: str) -> bool:
-    """Return whether a release that knew no splits has listed a family in a home."""
-    return not storage.exists(_splits_marker_uri(home, family)) and _was_listed(home, family)
-
-
-def _predates_compounds(home: str, family: str) -> bool:
-    """Return whether a release that knew no splits such as `testdev` has listed a family in a home."""
-    marker = storage.find_bytes(_splits_marker_uri(home, family))
-    return marker != _KNOWS_COMPOUNDS and _was_listed(home, family)
-
-
-def _has_split_settings(source: Source) -> bool:
-    return any(isinstance(one, Listed) and one.splits is not None for one in _parts(source).values())
-
-
-def _ignores_compounds(home: str, family: str, source: Source, part: Listed) -> bool:
-    """Return whether a part of a source is listed without compound names of splits, as it always was."""
-    if not _predates_compounds(home, family):
-        return False
-    if part.splits is None:
-        return True
-    is_known = storage.exists(_current_uri(home, family, source))
-    return is_known and not storage.exists(_compounds_marker_uri(home, family, source))
-
-
-def _compounds_marker_uri(home: str, family: str, source: Source) -> str:
-    return storage.join(home, raw_asset(family), "current", f"{_source_id(source)}.compounds")
-
-
-def _splits_marker_uri(home: str, family: str) -> str:
-    return storage.join(home, raw_asset(family), "uses-splits")
-
-
-def _marker_uri(home: str, family: str, source: Source) -> str:
-    return storage.join(home, raw_asset(family), "current", f"{_source_id(source)}.corrected")
+def _readers_uri(home: str, family: str, source: Source) -> str:
+    return storage.join(home, raw_asset(family), "current", f"{_source_id(source)}.readers")
 
 
 def _current_uri(home: str, family: str, source: Source) -> str:

@@ -64,7 +64,7 @@ def recognise(
         group.media = [lists.described(file) for file in group.media if file.uri not in left_out]
         if group.endings <= kind:
             folder_captions |= _add_folder_caption(group, root)
-        _mark_corrected(group)
+        _hash_versions(group)
         group.media = list(map(lists.with_columns, group.media))
         _account(group, listing)
     if folder_captions:
@@ -92,8 +92,8 @@ def _add_folder_caption(group: Group, root: str) -> set[str]:
     return given
 
 
-def _mark_corrected(group: Group) -> None:
-    """Give a new version to files that release 0.1.1 misread, so that its homes read them again."""
+def _hash_versions(group: Group) -> None:
+    """Hash the versions of HEIF files and of namesakes with their own captions, as stored listings do."""
     has_own_captions = len(group.endings) > 1 and any(named_after(one.uri) for one in group.captions)
     if has_own_captions or group.endings & {"heic", "heif"}:
         group.media = [with_facts(file) for file in group.media]

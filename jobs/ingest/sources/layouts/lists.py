@@ -9,7 +9,6 @@ end, each row is a span of the video with its own caption.
 from __future__ import annotations
 
 import re
-from collections import Counter
 from collections.abc import Container, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -35,7 +34,6 @@ from nextscale.jobs.ingest.sources.layouts.paths import Finder, PathError, Tree
 from nextscale.jobs.ingest.sources.layouts.sidecars import parse_sidecar
 from nextscale.jobs.ingest.sources.layouts.takeout import DESCRIPTION, find_takeout_files
 from nextscale.jobs.ingest.sources.layouts.zips import DamagedZipError, read_file
-from nextscale.jobs.ingest.sources.list_limits import has_earlier_limits
 from nextscale.jobs.ingest.sources.listings.entries import with_columns, with_facts
 from nextscale.jobs.ingest.sources.listings.listing import Listing
 from nextscale.jobs.ingest.sources.mapped.cells import cell
@@ -215,11 +213,7 @@ class Lists:
     def _read_takeout(self, others: Sequence[FileInfo]) -> set[FileInfo]:
         """Assign the descriptions in Google Takeout's JSON files to their photos, and return those files."""
         used: set[FileInfo] = set()
-        if (
-            has_earlier_limits()
-            or self._source.image_key
-            or self._source.caption_key not in (None, DESCRIPTION)
-        ):
+        if self._source.image_key or self._source.caption_key not in (None, DESCRIPTION):
             return used
         layout = _Layout("title", DESCRIPTION, None, has_text_cells=False)
         for file, photos in find_takeout_files(others, self._tree.files.values()).items():
@@ -239,10 +233,7 @@ class Lists:
         files = [file for file in others if may_be_list(file) and not _COCO_OTHERS.fullmatch(file.uri)]
         small = [file for file in files if file.bytes <= _SMALL_BYTES and not _is_metadata(file)]
         skipped: set[FileInfo] = set()
-        if has_earlier_limits():
-            counts = Counter(map(_folder_and_type, files))
-            skipped = {file for file in small if counts[_folder_and_type(file)] > SAMPLED_FILES}
-        elif not self._source.image_key:
+        if not self._source.image_key:
             skipped = find_useless_series(small, self._tree.files.values(), _folder_and_type, self._has_paths)
             listing.ignored |= {file.uri: _NOT_OPENED for file in skipped}
         few = [file for file in files if file not in skipped]
@@ -266,7 +257,7 @@ class Lists:
         sample: guess.Rows = [row for row in rows if isinstance(row, dict)]
         if not sample:
             raise self._without_rows(file, rows)
-        is_long = len(rows) == _SAMPLE_ROWS and not has_earlier_limits()
+        is_long = len(rows) == _SAMPLE_ROWS
         if is_long and (
             self._is_told or guess.path_columns(sample, self._kind) or guess.name_columns(sample)
         ):
@@ -324,12 +315,11 @@ class Lists:
         warning, unless the source names its columns. Times in an unknown unit cause the same warning.
         """
         readable = [row for row in rows if isinstance(row, dict)]
-        sample = readable[:_SAMPLE_ROWS] if has_earlier_limits() else readable
-        if times := guess.span_columns(sample):
+        if times := guess.span_columns(readable):
             spans = {(str(row.get(column)), *(str(cell(row, name)) for name in times)) for row in readable}
             if len(spans) > len({span[0] for span in spans}):
                 return times
-        names = guess.columns_of(sample)
+        names = guess.columns_of(readable)
         start = times[0] if times else next(filter(_LIKE_START.search, names), None)
         if start and not self._is_told:
             listing.warning = (

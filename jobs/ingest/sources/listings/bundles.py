@@ -19,7 +19,12 @@ from nextscale.infra.files.storage import FileInfo
 from nextscale.jobs.ingest.sources import settings as kinds
 from nextscale.jobs.ingest.sources.layouts.groups import groups_of
 from nextscale.jobs.ingest.sources.layouts.zips import name_in_archive
-from nextscale.jobs.ingest.sources.listings.entries import FileWithFacts, facts_of, is_lost_row, with_facts
+from nextscale.jobs.ingest.sources.listings.entries import (
+    FileWithFacts,
+    facts_of,
+    has_version_of,
+    is_lost_row,
+)
 from nextscale.jobs.ingest.sources.listings.stamps import parse_version
 from nextscale.jobs.ingest.sources.names import PICTURES, VIDEOS, is_page
 from nextscale.jobs.ingest.sources.places import Root, root_of_part
@@ -138,12 +143,7 @@ class Bundles:
             now = storage.file_info(self._root.place(file.uri))
         except UserError:
             return False
-        # These facts are appended to a version after a plus sign. The other facts are hashed into it.
-        facts = facts_of(file)
-        facts.pop("columns", None)
-        facts.pop("split", None)
-        facts.pop("split_by", None)
-        return f"{file.version}+".startswith((f"{now.version}+", f"{with_facts(now, **facts).version}+"))
+        return has_version_of(file, now)
 
 
 def _split(source: kinds.OneSource, shard: Shard, root: Root) -> list[_Bundle]:

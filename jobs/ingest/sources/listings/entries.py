@@ -106,21 +106,20 @@ def is_lost_row(file: FileInfo) -> bool:
 def with_columns(file: FileInfo, columns: str) -> FileWithFacts:
     """Return a copy of a listed file with `columns`, the JSON of its row in a table without captions.
 
-    The old version is kept as a prefix of the new version, so that `without_columns` can undo the change.
+    The old version is kept as a prefix of the new version, so the modification time can still be checked.
     """
     entry = with_facts(file, columns=columns)
     return replace(entry, version=f"{file.version}+{entry.version}")
 
 
-def without_columns(file: FileInfo) -> FileInfo:
-    """Return a listed file without the metadata that `with_columns` added from a table without captions.
-
-    The result is exactly what releases before 0.3.0 listed.
-    """
-    facts, bare = facts_of(file), FileInfo(file.uri, file.bytes, file.version.rpartition("+")[0])
-    if facts.pop("columns", None) is None:
-        return file
-    return replace(with_facts(bare, **facts), version=bare.version) if facts else bare
+def has_version_of(listed: FileInfo, file: FileInfo) -> bool:
+    """Return whether a listed file's version was derived from the version that `file` has in its folder."""
+    # These facts are appended to a version after a plus sign. The other facts are hashed into it.
+    facts = facts_of(listed)
+    facts.pop("columns", None)
+    facts.pop("split", None)
+    facts.pop("split_by", None)
+    return f"{listed.version}+".startswith((f"{file.version}+", f"{with_facts(file, **facts).version}+"))
 
 
 def facts_of(file: FileInfo) -> Facts:

@@ -93,6 +93,14 @@ def revise_versions(files: Sequence[FileInfo], root: Root, uri: str, *, record: 
     ]
 
 
+def read_stamped_files(uri: str) -> set[FileInfo]:
+    """Return the files in a table of stamps by name, with the versions that `revise_versions` gave them."""
+    return {
+        FileInfo(name, size, f"{modified}:{stamp.revision}" if stamp.revision else modified)
+        for (name, size, modified), stamp in _read_stamps(uri).items()
+    }
+
+
 def parse_version(version: str) -> tuple[int | None, str | None]:
     """Parse a listed file version into its modification time and revision. A missing part is None."""
     parts = _VERSION.fullmatch(version)

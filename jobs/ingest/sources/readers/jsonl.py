@@ -85,7 +85,7 @@ class _Survey:
         Face's cache.
         """
         folder = _folder(file.uri)
-        # Release 0.1.1 refused links to blobs, so the version must differ from the one in its homes.
+        # The fingerprints of stored listings depend on this marker.
         more = ["blobs"] if _blobs(folder) else []
         for row in self._rows(file):
             self._keys |= dict.fromkeys(row)

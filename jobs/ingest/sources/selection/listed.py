@@ -281,7 +281,7 @@ def _apply_splits(
 def _warn_about_all_splits(
     setting: Setting, listing: Listing, found: FoundSplits | None, uses: SplitUses
 ) -> None:
-    """Warn a home that was begun before splits were recognised, if it trains on validation or test data."""
+    """Add a warning if a home that keeps all files trains on validation or test data."""
     key = f"{setting.key}.splits"
     if found and found.are_several and any(find_keyword(name) not in (TRAIN, None) for name in found.sizes):
         listing.add_warning(

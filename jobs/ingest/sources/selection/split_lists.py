@@ -20,7 +20,6 @@ from nextscale.jobs.ingest.sources.layouts.list_rows import MAX_WHOLE_BYTES, ite
 from nextscale.jobs.ingest.sources.layouts.list_series import SAMPLED_FILES, base_name, find_useless_series
 from nextscale.jobs.ingest.sources.layouts.paths import Finder, PathError, Tree
 from nextscale.jobs.ingest.sources.layouts.zips import DamagedZipError, read_file
-from nextscale.jobs.ingest.sources.list_limits import has_earlier_limits
 from nextscale.jobs.ingest.sources.listings.listing import Listing
 from nextscale.jobs.ingest.sources.mapped.cells import as_label, cell, has_column
 from nextscale.jobs.ingest.sources.names import PICTURES, VIDEOS, split
@@ -35,8 +34,6 @@ from nextscale.jobs.ingest.sources.tabular.list_columns import Rows, columns_of,
 from nextscale.jobs.ingest.sources.text_files.json_lines import is_json
 
 _SAMPLE_ROWS = 100
-_EARLIER_MAX_LISTS = 50
-"""The number of lists above which earlier releases searched none for splits; see `list_limits`."""
 
 _ABOUT_SPLITS = re.compile(r"(?i)(?<![a-z])(split|partition|fold)s?(?![a-z])")
 _FLAG_COLUMNS = {
@@ -90,8 +87,6 @@ class SplitLists:
     def _choose_lists(self, listing: Listing) -> list[FileInfo]:
         """Return the lists to open, which are all but the annotations of single images."""
         files = list(self._lists.values())
-        if has_earlier_limits():
-            return files if len(files) <= _EARLIER_MAX_LISTS else []
         if self._column or len(files) <= SAMPLED_FILES:
             return files
         images = set(map(base_name, self._records))
@@ -128,17 +123,17 @@ class SplitLists:
     def _read_list(self, file: FileInfo) -> Iterator[tuple[str, str]]:
         """Yield the location and the split of each file that a list names, if the list states splits."""
         column, own = self._column, find_keyword(file.uri.rpartition("/")[2])
-        is_current, rest = not has_earlier_limits(), _iter_rows(file)
-        if is_current and not column and _covers_all_splits(base_name(file)):
+        rest = _iter_rows(file)
+        if not column and _covers_all_splits(base_name(file)):
             own = None
             rest = iter(flagged) if (flagged := self._read_flagged_lines(file)) else _iter_table(file)
         rows = list(islice(rest, _SAMPLE_ROWS))
-        if is_current and is_json(file.uri) and (name_columns(rows) or path_columns(rows, PICTURES | VIDEOS)):
+        if is_json(file.uri) and (name_columns(rows) or path_columns(rows, PICTURES | VIDEOS)):
             rows += rest  # In JSON, a key may be missing from the first rows.
         name = column if column and any(has_column(row, column) for row in rows) else None
         name = name or (None if column else find_split_column(columns_of(rows)))
         flag = next((one for one in columns_of(rows) if column_key(one) in _FLAG_COLUMNS), None)
-        if is_current and flag and not (name or column):
+        if flag and not (name or column):
             name, rows = flag, [_name_flag(row, flag) for row in (*rows, *rest)]
         if not rows or not (name or (own and not column)):
             return
@@ -160,7 +155,7 @@ class SplitLists:
             if 2 * sum(bool(_find_file(finder, path)) for path in sample) >= len(sample) > 0:
                 return key, finder
         # The folder may hold only a part of the dataset. A word or a number could match a file by chance.
-        for key in () if has_earlier_limits() else keys:
+        for key in keys:
             paths = [path for row in rows if re.match(r"\S*\w[/._]\w|0\d\d", path := _path_in(row, key))]
             finder = Finder(self._tree, file, paths, stays_below=False)
             if any(_find_file(finder, path) for path in paths):

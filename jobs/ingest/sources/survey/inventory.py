@@ -17,9 +17,9 @@ from pydantic import BaseModel, TypeAdapter
 
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.formats import require_format
-from nextscale.infra.outputs.manifest import table_bytes
+from nextscale.infra.outputs.manifest import read_table, table_bytes
 from nextscale.infra.system.terminal_text import printable
-from nextscale.jobs.ingest.sources.files import why_damaged
+from nextscale.jobs.ingest.sources.files import UNREADABLE, why_damaged
 from nextscale.jobs.ingest.sources.survey.file_types import format_count
 
 FORMAT = 1
@@ -128,12 +128,21 @@ def publish_inventory(uri: str, entries: Sequence[InventoryEntry], summaries: li
 
 
 def read_summaries(uri: str) -> list[Summary]:
-    """Read the summaries of a stored inventory. Return none if it is missing, as in older releases' homes.
+    """Read the summaries of a stored inventory. Return none if it is missing or damaged.
 
     Raises:
         NewerFormatError: a later release wrote the inventory.
     """
     return _LIST.validate_json(_metadata(uri).get(_SUMMARIES, b"[]"))
+
+
+def read_entries(uri: str) -> list[InventoryEntry]:
+    """Read the rows of a stored inventory. Return none if it is missing or damaged."""
+    try:
+        return [InventoryEntry(**row) for row in read_table(uri).to_pylist()] if _metadata(uri) else []
+    except UNREADABLE as error:
+        why_damaged(error, "")
+        return []
 
 
 def _metadata(uri: str) -> dict[bytes, bytes]:

@@ -4,19 +4,14 @@ from __future__ import annotations
 
 import os
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
-from dataclasses import dataclass, fields
+from dataclasses import dataclass
 from functools import cached_property
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.families import SOURCE_SPECS
 from nextscale.infra.files import storage
 from nextscale.infra.files.git_lfs import is_pointer
 from nextscale.infra.files.storage import FileInfo
 from nextscale.jobs.ingest.sources import is_text
-from nextscale.jobs.ingest.sources.layouts.list_rows import may_be_list
-from nextscale.jobs.ingest.sources.list_limits import use_earlier_limits
-from nextscale.jobs.ingest.sources.listings.listing import Listing
 from nextscale.jobs.ingest.sources.names import CAPTIONS, split
 from nextscale.jobs.ingest.sources.selection.listed import list_selected
 from nextscale.jobs.ingest.sources.shards import Shard
@@ -85,13 +80,10 @@ def scan(setting: Setting, tree: Tree, others: Sequence[Setting] = ()) -> Scan:
         problem = f"names of {len(unreadable)} files are not UTF-8, such as {unreadable[0]!a}"
         raise UserError(problem, source.uri, "Rename them, for example with convmv")
     try:
-        with use_earlier_limits(setting.has_earlier_limits):
-            listing = list_selected(setting, tree.files)
+        listing = list_selected(setting, tree.files)
     except UserError as error:
         explain_refusal(setting, tree, error)
         raise
-    if setting.has_earlier_limits:
-        _warn_about_earlier_listing(setting, tree, listing)
     for sentence in list_leftover_warnings(setting, tree.files, listing):
         listing.add_warning(sentence)
     uses = Uses(setting, tree, listing)
@@ -109,22 +101,6 @@ def scan(setting: Setting, tree: Tree, others: Sequence[Setting] = ()) -> Scan:
     warnings = ". ".join(filter(None, [listing.warning, warning(setting, tree, uses, others)]))
     summary = summarise(root.part, entries, notes, warnings or None)
     return Scan(list(listing), entries, summary, listing.splits, uses)
-
-
-def _warn_about_earlier_listing(setting: Setting, tree: Tree, listing: Listing) -> None:
-    """Add a warning to an earlier release's listing if the current readers find more in the lists."""
-    held = {file.uri for shard in listing for file in shard.files}
-    if not any(file.uri not in held and may_be_list(file) for file in tree.files):
-        return
-    current = Setting(**{one.name: getattr(setting, one.name) for one in fields(setting)})
-    with suppress(UserError):  # A list that is only found now may be ambiguous.
-        if list_selected(current, tree.files) == listing:
-            return
-    listing.add_warning(
-        "this home keeps the listing of an earlier release, which missed captions or splits in this folder's "
-        "lists, for example if there are over 50. Test data may be trained on. To read them: "
-        f"--rebuild {SOURCE_SPECS[setting.family].measuring_stage}+"
-    )
 
 
 def _require_content(read: list[FileInfo], uri: str) -> None:

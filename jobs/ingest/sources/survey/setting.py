@@ -9,7 +9,7 @@ import shlex
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass
 from functools import cached_property
-from typing import Any, ClassVar, cast, get_args
+from typing import Any, cast, get_args
 
 import yaml
 
@@ -56,11 +56,9 @@ class Setting:
     source: Listed
     part: str = ""
     keeps_all_files: bool = False
-    """Whether the home listed this family before splits and masks were recognised, and keeps them."""
+    """Whether all splits and masks are training data; see `selection.home_selection`."""
     ignores_compounds: bool = False
-    """Whether the home listed this family before splits such as `testdev` were recognised, and keeps them."""
-    has_earlier_limits: ClassVar[bool] = False
-    """Whether the folder's lists are searched as by an earlier release; see `list_limits`."""
+    """Whether names such as `testdev` are ordinary words instead of splits."""
 
     @property
     def key(self) -> str:

@@ -9,8 +9,6 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any
 
-from nextscale.jobs.ingest.sources.list_limits import has_earlier_limits
-
 MAX_ROW_BYTES = 1 << 20
 MAX_ROW_LINES = 1000
 
@@ -63,7 +61,7 @@ def parse_row(lines: Iterable[str | None], dialect: Dialect) -> tuple[int, list[
         return len(taken), cells[: dialect.width], None
     if (cells is None or len(taken) == 1) and (repaired := _parse_nonstandard(first, dialect)):
         return 1, repaired[: dialect.width], None
-    if cells is None and len(taken) == MAX_ROW_LINES and not has_earlier_limits():
+    if cells is None and len(taken) == MAX_ROW_LINES:
         return 1, [], f"a quote that is not closed within a row's limit of {MAX_ROW_LINES:,} lines"
     if cells is None:
         return 1, [], f"a quote that is not closed where its cell ends: {first.strip()[:80]!a}"

@@ -59,15 +59,6 @@ def iter_elements(stream: IO[bytes], start: int = 0) -> Iterator[Element]:
         raise DamagedError("extra data after the end of the array", text.offset)
 
 
-def iter_json_texts(stream: IO[bytes]) -> Iterator[bytes]:
-    """Yield the unparsed bytes of each JSON value in a stream. A top-level array yields each element.
-
-    Raises:
-        DamagedError: the rest of the stream is not JSON.
-    """
-    return (data for _, data in iter_json_values(stream))
-
-
 def iter_json_values(
     stream: IO[bytes], start: int = 0, in_array: bool = False
 ) -> Iterator[tuple[int, bytes]]:

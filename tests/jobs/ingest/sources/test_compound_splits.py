@@ -3,7 +3,7 @@
 import re
 
 import pytest
-from tests.jobs.ingest.sources.listed_files import put
+from tests.jobs.ingest.sources.listed_files import put, strip_to_old_home
 from tests.jobs.ingest.sources.split_layouts import (
     LAYOUTS,
     card,
@@ -107,7 +107,7 @@ def test_an_earlier_home_keeps_its_listing_until_it_asks(tmp_path, splits, is_de
 
     with ignore_compounds():
         stored, _ = list_in("old")
-    (tmp_path / "old/raw/t2i/uses-splits").write_bytes(b"")  # Release 0.5.0 left this file empty.
+    strip_to_old_home(tmp_path / "old", splits_marker=b"")  # Release 0.5.0 left this file empty.
     for _ in range(2):
         listing, warning = list_in("old")
         assert listing == stored

@@ -78,7 +78,7 @@ def test_again_without_change_is_the_same_and_a_change_touches_its_drop_only(tmp
     second = folders()
     assert second["t2i-0000"] == first["t2i-0000"]
     assert second["t2i-0001"] != first["t2i-0001"]
-    assert read_manifest(second["t2i-0001"]).metadata.items() > {"shards": 1, "files": 3, "bytes": 11}.items()
+    assert read_manifest(second["t2i-0001"]).metadata == {"shards": 1, "files": 3, "bytes": 11}
 
 
 def test_scenes_need_no_files(tmp_path: Path) -> None:

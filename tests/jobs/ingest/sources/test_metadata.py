@@ -9,12 +9,10 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
-from nextscale.infra.outputs.manifest import Output, read_manifest
 from nextscale.jobs.ingest.sources import UNREADABLE
-from nextscale.jobs.ingest.sources.discover import discover, list_shards, raw_outputs
+from nextscale.jobs.ingest.sources.discover import list_shards
 from nextscale.jobs.ingest.sources.read import read_pictures
 from nextscale.jobs.ingest.sources.settings import FolderSource, ParquetSource, WebDatasetSource
-from nextscale.pipelines.workspace.recipes.drafting import draft
 
 SAID = {"license": "All rights reserved", "punsafe": 0.99}
 
@@ -95,24 +93,3 @@ def test_parquet_has_metadata_and_paths_that_stay_inside(tmp_path):
     assert found[0].metadata == '{"license":"CC0"}'
     (root / paths[0]).write_bytes(b"12")
     assert list_shards("t2i", source) != before
-
-
-@pytest.mark.parametrize(
-    ("is_old", "scores", "stays"),
-    [(True, "{}", True), (False, "{}", False), (True, '{l: {target: "builtin:licence"}}', False)],
-)
-def test_an_older_listing_gets_its_sidecars_only_if_a_score_needs_them(tmp_path, is_old, scores, stays):
-    home, source = str(tmp_path / "home"), stored("folder", tmp_path / "images", {"a.jpg": b"1"})
-    recipe = draft(
-        home, "finetune", [f"sources.t2i.uri={source.uri}", f"curation.t2i.scores={scores}"]
-    ).recipe
-    discover(recipe, home)
-    before = raw_outputs(recipe, home, "t2i")
-    if is_old:
-        Output(before["t2i-0000"]).commit(
-            read_manifest(before["t2i-0000"]).model_copy(update={"metadata": {}})
-        )
-    (tmp_path / "images/a.json").write_text("{}")
-    (tmp_path / "images/metadata.csv").write_text("file_name,year\na.jpg,1999\n")
-    discover(recipe, home)
-    assert (raw_outputs(recipe, home, "t2i") == before) is stays

@@ -343,7 +343,7 @@ def test_an_existing_home_keeps_its_data_and_is_warned(tmp_path, caplog):
     line = "train (1 file) is trained on, validation (1 file) is held out, test (1 file)"
     assert line in caplog.text
     assert (list_again()[0], summary.warning, summary.read) == (new, None, 3)
-    (tmp_path / "home/raw/t2i/uses-splits").unlink()  # An earlier release wrote no such file.
+    put(tmp_path / "home", {"raw/t2i/selection.json": '{"keeps_all_files": true}'})
     old, summary = list_again()
     assert old != new
     assert "this home trains on all splits" in summary.warning
