@@ -13,7 +13,7 @@ from typing import Any, Generic, TypeVar, cast
 
 from pydantic import BaseModel, ConfigDict, Field, field_serializer
 
-from nextscale.infra.config.inference import Inference
+from nextscale.infra.config.inference import PLAIN_INFERENCE, Inference
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import CATALOGUE, SOURCE_CHANGED, Counts
 from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, read_table
@@ -83,7 +83,7 @@ class JobSpec(BaseModel, Generic[S]):
     """The stored images that the job may refer to, if it writes documents in a home that shares images."""
     settings: S
     resources: Resources = Resources()
-    inference: Inference = Inference()
+    inference: Inference = PLAIN_INFERENCE
     """The recipe's settings for batch inference, with `device` already filled in."""
 
     @field_serializer("settings")

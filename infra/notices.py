@@ -10,15 +10,8 @@ class Notice(UserWarning):
     """A warning about a setting or usage that still works, but that the user should change."""
 
 
-class OldSpelling(Notice, DeprecationWarning):
-    """A warning that the user has used a name from an earlier release. The message gives the current name."""
-
-
 def warn(notice: Notice) -> None:
-    """Issue a warning that points at the first calling line outside nextscale and pydantic.
-
-    Python hides a DeprecationWarning that points into a library.
-    """
+    """Issue a warning that points at the first calling line outside nextscale and pydantic."""
     frame, level = inspect.currentframe(), 1
     while frame and frame.f_globals.get("__name__", "").startswith(("nextscale.", "pydantic.")):
         frame, level = frame.f_back, level + 1

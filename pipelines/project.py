@@ -10,18 +10,21 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from nextscale.assets.home.history.recipes import CURRENT
+from nextscale.assets.home.home_file import HomeFile, read_home_file
 from nextscale.assets.home.project import Project
 from nextscale.infra.config.settings import RECIPE_VARIABLE, dagster_home, resolve_home
 from nextscale.infra.config.yaml_model import load_yaml_model
 from nextscale.infra.files import storage
 from nextscale.infra.plugins.trust import trust
+from nextscale.jobs.common.fingerprints.baseline import KeptDefaults, list_changed_defaults
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.includes import parse_recipe
+from nextscale.pipelines.migrate.recipe_formats import convert_recipe
+from nextscale.pipelines.workspace.home import Workspace, open_home, resume
 
 if TYPE_CHECKING:
     from nextscale.assets.job_asset import JobAsset
     from nextscale.assets.partitions import Drops
-    from nextscale.pipelines.workspace.home import Workspace
 
 DEMO_RECIPE = str(Path(__file__).parent / "recipes" / "demo.yaml")
 
@@ -33,7 +36,14 @@ def load_recipe(path: str | None = None, overrides: list[str] | None = None) -> 
         UserError: the file cannot be read or is invalid. The message names the file and line.
     """
     chosen = path or os.environ.get(RECIPE_VARIABLE) or DEMO_RECIPE
-    recipe = load_yaml_model(Recipe, chosen, overrides, parse=parse_recipe)
+    # Only the recipe that the environment names is known to run in the home.
+    home_file = HomeFile(defaults=list_changed_defaults()) if path else read_home_file(open_home())
+
+    def convert(values: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
+        values, of_format = convert_recipe(values, home_file.recipe_format)
+        return values, KeptDefaults(home_file.defaults, of_format).context
+
+    recipe = load_yaml_model(Recipe, chosen, overrides, parse=parse_recipe, convert=convert)
     if path or not _is_stored(chosen):
         trust(recipe)
     return recipe
@@ -82,7 +92,6 @@ def _start_training(
     """Label a training from the launchpad. A trial is marked as such, and the current model is held."""
     from nextscale.pipelines.api.adoption import mark_trainings
     from nextscale.pipelines.api.launch_label import LaunchLabel
-    from nextscale.pipelines.workspace.home import resume
     from nextscale.pipelines.workspace.models.current import hold_current_model
     from nextscale.pipelines.workspace.models.resolve import stored_models
 

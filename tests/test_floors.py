@@ -89,7 +89,9 @@ MAY_IMPORT: dict[str, set[str]] = {
         "jobs.common.models.resolve",
         "jobs.common.recipe",
         "jobs.plan.estimate.rates",
+        "jobs.curate.content_keys",
         "jobs.ingest.sources.listings.changes",
+        "jobs.ingest.sources.selection.home_selection",
         "jobs.ingest.sources.discover",
         "jobs.ingest.sources.places",
         "jobs.ingest.sources.shards",
@@ -104,7 +106,7 @@ MAY_IMPORT: dict[str, set[str]] = {
 }
 """Our modules that each floor may import, besides its own; a package stands for all in it."""
 
-LATE_ALLOWED = ("pipelines/api", "pipelines/cli", "pipelines/compat", "pipelines/workspace")
+LATE_ALLOWED = ("pipelines/api", "pipelines/cli", "pipelines/migrate", "pipelines/workspace")
 """Folders whose functions may also import `jobs` and `model` when they run: commands that need a model."""
 
 LOADED_LATE = ("pipelines/pages", "pipelines/datasets")
@@ -147,26 +149,11 @@ JOBS_FLOORS = (
 )
 """What is in `jobs/`, lowest first. Below them all are the settings of every folder: the recipe's parts."""
 
-JOBS_COMPAT_FLOORS = {
-    "earlier_cards": "common.fingerprints",
-    "earlier_listings": "ingest.sources",
-    "earlier_pages": "ingest.sources",
-    "old_endings": "common.vlm",
-    "legacy_trainings": "train",
-    "pt_checkpoints": "common.training",
-}
-"""Each module of `jobs/compat/` is in the layer of the folder that it serves."""
-
-MAIN_PATH = (
-    "assets/execution/*",
-    "assets/home/locate.py",
-    "assets/home/project.py",
-    "assets/lineage/*",
-    "assets/planner/*",
-    "pipelines/jobs.py",
-    "pipelines/workspace/recipes/drafting.py",
+READERS_OF_OLD_FILES = (
+    "pipelines/migrate/*",
+    "assets/home/adopted_outputs.py",
 )
-"""The files that show how an asset is built. They must make sense without knowing any release."""
+"""The files that may name a release. Any other reader of a stored file speaks of its format."""
 
 
 @cache
@@ -249,8 +236,6 @@ def climbs_in_jobs(root: Path) -> list[str]:
 def _floor(module: str) -> int | None:
     """0 for settings, from 1 for the folders of `jobs/`, None for any other module."""
     package, _, rest = module.partition(".")
-    if rest.startswith("compat."):
-        rest = JOBS_COMPAT_FLOORS.get(rest.removeprefix("compat."), rest)
     folder = max((one for one in JOBS_FLOORS if f"{rest}.".startswith(f"{one}.")), key=len, default=None)
     if package != "jobs" or folder is None:
         return None
@@ -296,14 +281,6 @@ def test_no_import_goes_up_between_the_folders_of_jobs() -> None:
         ),
         ("loose.py", "", "is on no floor"),
         ("attic/box.py", "", "is on no floor"),
-        ("compat/box.py", "", "is on no floor"),
-        ("compat/old_endings.py", "import nextscale.jobs.train", "imports nextscale.jobs.train"),
-        (
-            "common/vlm/request.py",
-            "import nextscale.jobs.compat.legacy_trainings",
-            "imports nextscale.jobs.compat.legacy_trainings",
-        ),
-        ("compat/legacy_trainings.py", "import nextscale.jobs.train", None),
         (
             "common/training/loop.py",
             "import nextscale.jobs.train.loader",
@@ -397,66 +374,36 @@ def test_no_file_or_folder_starts_with_an_underscore() -> None:
 
 
 def test_the_planner_is_above_the_declarations() -> None:
-    """In `assets/`: declarations, then the home with `compat/`, then Dagster's steps, then the planner."""
+    """In `assets/`: declarations, then the home, then Dagster's steps, then the planner."""
     rooms = ["home", "execution", "planner"]
     for path in (ROOT / "assets").rglob("*.py"):
         own = path.relative_to(ROOT / "assets").parts[0]
         if own in rooms:
             above = rooms[rooms.index(own) + 1 :]
         else:
-            above = rooms[1:] if own in ("compat", "lineage") else [*rooms, "compat"]
+            above = rooms[1:] if own == "lineage" else rooms
         used = _modules_imported(path, ROOT)
         assert not [one for one in used if _within(one, {f"nextscale.assets.{room}" for room in above})], path
 
 
-def find_compat_leaks(root: Path) -> list[str]:
-    """List outside imports of a `compat` package's internals, and release numbers in the main path.
-
-    The internals of a `compat` package are its subpackages, and its names that start with an underscore.
-    """
-    problems = []
-    for path in sorted(path for floor in MAY_IMPORT for path in (root / floor).rglob("*.py")):
-        file, source = path.relative_to(root).as_posix(), path.read_text()
-        for node in _imports(source):
-            prefix = f"{node.module}." if isinstance(node, ast.ImportFrom) else ""
-            for name in (prefix + alias.name for alias in node.names):
-                if found := re.fullmatch(r"nextscale\.(\w+)\.compat\.(\w+)(.*)", name):
-                    package = f"{found[1]}/compat/"
-                    is_internal = (root / package / found[2]).is_dir() or "._" in found[3]
-                    if is_internal and not file.startswith(package):
-                        problems.append(f"{file} imports {name}")
-        if any(fnmatch(file, pattern) for pattern in MAIN_PATH):
-            problems += [f"{file} names release {one}" for one in re.findall(r"\b0\.\d+\.\d+\b", source)]
-    return problems
+def find_release_numbers(root: Path) -> list[str]:
+    """List the source files that name a release, outside the migration."""
+    files = (path for floor in MAY_IMPORT if floor != "bench" for path in (root / floor).rglob("*.py"))
+    names = {path.relative_to(root).as_posix(): path.read_text() for path in files}
+    return sorted(
+        name
+        for name, source in names.items()
+        if re.search(r"(?<![\w.=])0\.\d\.[01]\b(?!\.\d)|([Ee]arlier|[Oo]lder) release", source)
+        and not any(fnmatch(name, pattern) for pattern in READERS_OF_OLD_FILES)
+    )
 
 
-def test_earlier_releases_stay_behind_the_compat_packages() -> None:
-    assert all(list(ROOT.glob(pattern)) for pattern in MAIN_PATH)
-    assert find_compat_leaks(ROOT) == []
-
-
-@pytest.mark.parametrize(
-    ("file", "line", "is_leak"),
-    [
-        ("assets/execution/build.py", "from nextscale.assets.compat.first_release.adoption import x", True),
-        ("assets/home/locate.py", "def f():\n    from nextscale.assets.compat import first_release", True),
-        ("pipelines/compat/old_jobs.py", "import nextscale.assets.compat.first_release", True),
-        (
-            "pipelines/workspace/recipes/fit.py",
-            "from nextscale.pipelines.compat.shipped_recipes import _X",
-            True,
-        ),
-        ("assets/planner/plan.py", "# Release 0.1.0 had no such stage.", True),
-        ("assets/execution/build.py", "from nextscale.assets.compat.legacy_outputs import x", False),
-        ("assets/compat/legacy_home.py", "import nextscale.assets.compat.first_release  # 0.1.0", False),
-    ],
-)
-def test_a_leak_from_a_compat_package_is_found(tmp_path: Path, file: str, line: str, is_leak: bool) -> None:
-    (tmp_path / "assets/compat/first_release").mkdir(parents=True)
-    place = tmp_path / file
-    place.parent.mkdir(parents=True, exist_ok=True)
-    place.write_text(line)
-    assert len(find_compat_leaks(tmp_path)) == is_leak
+def test_only_the_migration_knows_earlier_releases(tmp_path: Path) -> None:
+    assert find_release_numbers(ROOT) == []
+    assert [path for floor in MAY_IMPORT for path in (ROOT / floor).glob("compat/*.py")] == []
+    (tmp_path / "assets").mkdir()
+    (tmp_path / "assets/plan.py").write_text("# Release 0.1.0 had no such stage.")
+    assert find_release_numbers(tmp_path) == ["assets/plan.py"]
 
 
 def test_no_import_goes_up() -> None:

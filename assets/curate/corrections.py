@@ -85,9 +85,7 @@ def _build_asset(
         captions=recipe.curation.t2i.captions if family == BASE_FAMILY else None,
         block_lists=tuple(block_lists),
         topics=topics,
-        section=read_setting(recipe, needed).model_dump(mode="json", exclude_defaults=True)
-        if needed
-        else None,
+        section=read_setting(recipe, needed).model_dump(mode="json") if needed else None,
     )
     asset = stage(
         f"{family}/corrected" + f"_{documents.tokens}" * (documents.tokens != family),

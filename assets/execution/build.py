@@ -19,9 +19,6 @@ from typing import Any, cast
 import dagster as dg
 
 from nextscale.assets.checks import Check, Verdict
-from nextscale.assets.compat.correction_contents import add_missing_contents, add_missing_outlines
-from nextscale.assets.compat.legacy_outputs import is_exempt_from_checks, is_stand_in, retire_legacy_outputs
-from nextscale.assets.compat.old_checks import old_check_specs
 from nextscale.assets.execution.at_launch import (
     apply_launch_hyperparameters,
     form,
@@ -51,9 +48,10 @@ from nextscale.assets.execution.run_slots import decides_on_worker, runs_beside_
 from nextscale.assets.execution.sources import pin_listings_of_run, raw_assets
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home import running_jobs
+from nextscale.assets.home.adopted_outputs import retire_adopted
 from nextscale.assets.home.checked_output import build_checked_output
 from nextscale.assets.home.dagster_records import CHECKS_TAG as CHECKS_TAG
-from nextscale.assets.home.dagster_records import TRIAL_TAG, InstanceRecords
+from nextscale.assets.home.dagster_records import TRIAL_TAG, InstanceRecords, is_exempt_from_checks
 from nextscale.assets.home.earlier_outputs import earlier_outputs
 from nextscale.assets.home.forgotten_images import update_signatures
 from nextscale.assets.home.history.causes import why_outdated
@@ -164,8 +162,7 @@ def _build_asset(asset: JobAsset, assets: Mapping[str, JobAsset], project: Proje
                 check.name, asset=names.key(asset.key), description=check.description, blocking=check.blocks
             )
             for check in asset.checks
-        ]
-        + old_check_specs(asset.key, names.key(asset.key)),
+        ],
         config_schema=cast("dg.Shape", settings.config_type).fields if settings else None,
         pool=names.pool(pool_of(asset)),
     )
@@ -250,7 +247,7 @@ def _materialize(
         manifest, reused = (
             (place.manifest, True) if place.manifest else _build_output(place, project, context)
         )
-        if not is_stand_in(place):
+        if not place.is_borrowed:
             record(project, place)
         if reused and is_exempt_from_checks(place, records.latest(asset.key, partition)):
             skipped = Verdict(True, f"not run again: {why_outdated(place)}")
@@ -283,7 +280,7 @@ def _materialize(
             "dagster/code_version": asset.code_version(project.recipe),
             **({TRIAL_TAG: "true"} if is_trial else {}),
         },
-        check_results=convert_verdicts(asset.key, verdicts, context),
+        check_results=convert_verdicts(verdicts, context),
     )
 
 
@@ -364,7 +361,8 @@ def _build_output(
         if asset.is_training and not project.models_checked:
             _check_remaining_steps(asset, project, context, report)
         job, spec = _prepare_job(place, project, context, report)
-        retire_legacy_outputs(project, asset.key)
+        if asset.key in project.rebuild:
+            retire_adopted(project.home, asset.key)
         context.log.info(f"{describe(asset.key, place.partition)} into {place.folder}")
         launch = run_on_worker if decides_on_worker(place, project) else project.launcher.run
         with _take_turn_with_gpus(asset, project, context.instance, report.log):
@@ -441,8 +439,6 @@ def _prepare_job(
     require_trusted_plugins(project, settings)
     spec = archive_plugins(project.home, spec)
     models = revisions(project.home, settings)
-    add_missing_contents(project.home, asset.key, place.partition)
-    add_missing_outlines(project.home, asset.key)
     record(project, place, models)
     _warn_of_code_edits(project, place, context, has_just_trained=False)
     if asset.partitioning.startswith("drop") and len(project.find_listings(asset.family)) > 1:

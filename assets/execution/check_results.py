@@ -8,8 +8,6 @@ from dataclasses import replace
 import dagster as dg
 
 from nextscale.assets.checks import Check, Verdict
-from nextscale.assets.compat.legacy_outputs import can_be_checked
-from nextscale.assets.compat.old_checks import old_check_results
 from nextscale.assets.home.checked_output import build_checked_output
 from nextscale.assets.home.locate import Locator, Place, find_drops
 from nextscale.assets.home.project import Project
@@ -19,9 +17,9 @@ from nextscale.infra.system.turns import raise_if_canceled
 
 
 def convert_verdicts(
-    key: str, verdicts: Sequence[tuple[Check, Verdict]], context: dg.AssetExecutionContext
+    verdicts: Sequence[tuple[Check, Verdict]], context: dg.AssetExecutionContext
 ) -> list[dg.AssetCheckResult]:
-    """Convert the verdicts of the asset `key` to Dagster's results, for the run's selected checks."""
+    """Convert the verdicts of an asset's checks to Dagster's results, for the run's selected checks."""
     results = [
         dg.AssetCheckResult(
             check_name=check.name,
@@ -33,7 +31,7 @@ def convert_verdicts(
         for check, verdict in verdicts
     ]
     selected = {one.name for one in context.selected_asset_check_keys}
-    return [one for one in (*results, *old_check_results(key, verdicts)) if one.check_name in selected]
+    return [one for one in results if one.check_name in selected]
 
 
 def repeat_checks(
@@ -51,16 +49,14 @@ def repeat_checks(
     locator = Locator(project, drops)
     locator.read_ahead([asset])
     found = (locator.find(asset.key, partition) for partition in partitions)
-    places = [place for place in found if place and place.manifest and can_be_checked(place)]
+    places = [place for place in found if place and place.manifest and not place.is_adopted]
     if not places:
         context.log.warning(
             f"{asset.key} has no output of the current recipe to check. Materialize it first."
         )
         return []
     selected = {one.name for one in context.selected_asset_check_keys}
-    # A deprecated name is not among the asset's checks, and repeats the verdicts of several of them.
-    checks = [check for check in asset.checks if check.name in selected]
-    wanted = checks if len(checks) == len(selected) else asset.checks
+    wanted = [check for check in asset.checks if check.name in selected]
     verdicts: dict[str, list[Verdict]] = {check.name: [] for check in wanted}
     for place in places:
         raise_if_canceled()
@@ -69,7 +65,7 @@ def repeat_checks(
         for check in wanted:
             verdicts[check.name].append(check.run(output))
     combined = [(check, _combine_verdicts(places, verdicts[check.name])) for check in wanted]
-    return convert_verdicts(asset.key, combined, context)
+    return convert_verdicts(combined, context)
 
 
 def _combine_verdicts(places: Sequence[Place], verdicts: Sequence[Verdict]) -> Verdict:

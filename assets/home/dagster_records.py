@@ -16,8 +16,8 @@ from contextlib import closing
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, Any, Protocol
 
-from nextscale.assets.compat.legacy_home import list_legacy_drops
 from nextscale.assets.home.locate import (
+    Place,
     _sort_drops,
     find_drops,
     iterate_materializations,
@@ -184,17 +184,26 @@ def is_last_built_by_trial(records: Records, asset: str) -> bool:
     )
 
 
+def is_exempt_from_checks(place: Place, last: MaterializationRecord | None) -> bool:
+    """Return whether a finished output is adopted, and no check failed at its `last` materialisation."""
+    tags = last.tags if last else {}
+    return place.is_adopted and (tags.get("dagster/data_version"), tags.get(CHECKS_TAG)) != (
+        place.content,
+        "failed",
+    )
+
+
 def drops_of_home(project: Project, known: Drops) -> Drops:
     """Return each family's drops from the listings in the home, which do not depend on a Dagster instance.
 
-    A family without listings gets the drops in `known`, which come from Dagster, or else the drops of a
-    legacy home.
+    A family without listings gets the drops in `known`, which come from Dagster, or else the drops of its
+    adopted outputs.
     """
-    given, old = project.recipe.sources.given(), project.old_home
+    given, adopted = project.recipe.sources.given(), project.adopted.files if project.adopted else {}
     found = {}
     for family in given:
         listed = project.find_listings(family)
-        found[family] = _sort_drops(listed or known[family] or list_legacy_drops(old, family))
+        found[family] = _sort_drops(listed or known[family] or adopted.get(family, ()))
     return {**known, **found}
 
 

@@ -15,8 +15,8 @@ from functools import cached_property
 from itertools import takewhile
 from typing import TYPE_CHECKING, Any
 
-from nextscale.assets.compat.legacy_home import adopt_legacy_outputs
 from nextscale.assets.graph import job_assets
+from nextscale.assets.home import adopted_outputs
 from nextscale.assets.home.drop_chains import ChainLink, cut_chain, read_chain, write_chain
 from nextscale.assets.home.frozen_outputs import FrozenOutput, compute_freeze_key, read_frozen, write_frozen
 from nextscale.assets.home.input_partitions import NotReadyError as NotReadyError
@@ -81,6 +81,19 @@ class Place:
         return self.older or self.asset.version
 
     @property
+    def is_adopted(self) -> bool:
+        """Whether the output is adopted (see `adopted_outputs.py`), so that no check can read it."""
+        return self.older == adopted_outputs.VERSION
+
+    @property
+    def is_borrowed(self) -> bool:
+        """Whether the folder is an input's, which stands in for a stage that the adopted outputs lack.
+
+        Code that lists or records folders must skip such an output, or one folder would have two assets.
+        """
+        return self.is_adopted and f"/{self.asset.area}/" not in self.folder
+
+    @property
     def inputs(self) -> dict[str, list[str]]:
         """All input folders by asset key, including the asset's own outputs for earlier drops.
 
@@ -104,6 +117,15 @@ class Place:
         It is cached, because all later drops need it.
         """
         return self.manifest.hash if self.manifest else None
+
+
+def locate_adopted(project: Project, asset: JobAsset, output: adopted_outputs.AdoptedOutput) -> Place:
+    """Return the location of an adopted output."""
+    folder, name = storage.join(project.home, output.folder), output.folder.rpartition("/")[2]
+    inputs = {key: [storage.join(project.home, one) for one in some] for key, some in output.inputs.items()}
+    return Place(
+        asset, output.partition, folder, name, inputs, project.find_manifest, older=adopted_outputs.VERSION
+    )
 
 
 class Locator:
@@ -130,8 +152,9 @@ class Locator:
         self._recalled: dict[str, int] = {}
         self._asked: set[tuple[str, str | None]] = set()
         revised = {key for key, asset in self._assets.items() if asset.get_code_revision(project.recipe)}
-        self._adopted = adopt_legacy_outputs(
-            project.old_home, project.recipe, self._assets, drops, project.rebuild | revised, self._listing
+        adopted, rebuild = project.adopted, project.rebuild | revised
+        self._adopted = (
+            adopted.select(project.recipe, self._assets, drops, rebuild, self._listing) if adopted else {}
         )
 
     def place(self, key: str, partition: str | None = None) -> Place:
@@ -188,10 +211,8 @@ class Locator:
             storage._concurrently(read, new[1:], self.project.home)
 
     def _locate(self, asset: JobAsset, partition: str | None) -> Place:
-        find = self.project.find_manifest
-        if old := self._adopted.get((asset.key, partition)):
-            name = old.folder.rpartition("/")[2]
-            return Place(asset, partition, old.folder, name, old.upstream, find, older=old.version)
+        if adopted := self._adopted.get((asset.key, partition)):
+            return locate_adopted(self.project, asset, adopted)
         if not asset.freezes:
             return self._locate_by_inputs(asset, partition)
         models = (key for key in asset.inputs if self._assets[key].area.startswith("checkpoints/"))
@@ -249,8 +270,8 @@ class Locator:
         """Return the location of a corrected drop, whose fingerprint covers only the drop's own corrections.
 
         Args:
-            by_family: the location by all of the family's corrections. Earlier releases built their outputs
-                there, and such an output stays in use.
+            by_family: the location by all of the family's corrections. An output that is stored there
+                stays in use.
         """
         asset, drop, project = by_family.asset, str(by_family.partition), self.project
 

@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from functools import cached_property
 from typing import Any
 
-from nextscale.assets.compat.legacy_home import OldHome, find_legacy_home
+from nextscale.assets.home.adopted_outputs import AdoptedOutputs, read_adopted
 from nextscale.assets.home.corrections import hash_applied_corrections, with_corrections
 from nextscale.assets.home.drop_corrections import DropCorrections
 from nextscale.assets.home.forgotten import merge_forgotten
@@ -117,9 +117,9 @@ class Project:
         return DropCorrections(self.home, self.recipe._corrections)
 
     @cached_property
-    def old_home(self) -> OldHome | None:
-        """The home's legacy recipe and outputs, or None if it has none. Only `assets/compat` reads them."""
-        return find_legacy_home(self.home, self.recipe)
+    def adopted(self) -> AdoptedOutputs | None:
+        """The home's adopted outputs, or None if it has none."""
+        return read_adopted(self.home)
 
     @property
     def launcher(self) -> Launcher:

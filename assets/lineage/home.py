@@ -6,9 +6,8 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import cached_property
 
-from nextscale.assets.compat.legacy_outputs import is_stand_in
-from nextscale.assets.compat.record_names import list_legacy_names, upgrade_record_name
 from nextscale.assets.home.locate import Place, raw_family
+from nextscale.assets.lineage.absolute_names import list_absolute_names, make_name_relative
 from nextscale.assets.lineage.match import Condition, Row, matching
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import Family
@@ -30,7 +29,7 @@ class LineageOutputs:
     """The folders of the outputs that the current recipe does not use, each with its recipe if that is known.
     """
     old_sources: Mapping[Family, Source] = field(default_factory=dict)
-    """The sources of the home's legacy recipe, if any. Legacy outputs name their records differently."""
+    """The sources of the home's adopted outputs, which name their records by absolute paths."""
     models: Callable[[str], Mapping[str, str]] = lambda _folder: {}
     """A function that returns the commit of each Hugging Face Hub model used for an output folder, by name.
     """
@@ -45,7 +44,7 @@ class LineageOutputs:
     def lacks_inputs(self, place: Place) -> bool:
         """Return whether an output's curated inputs are all gone, so that its records' lineage starts there.
 
-        An interrupted `clean` leaves such outputs, and so did the `clean` of earlier releases.
+        An interrupted `clean` leaves such outputs.
         """
         return not is_first(place) and self._folders.isdisjoint(input_folders(place))
 
@@ -63,14 +62,14 @@ class LineageOutputs:
         Names alone are ambiguous, because two sources may have records with the same name.
         """
         source, old = self._source(place), self.old_sources.get(place.asset.family)
-        name = upgrade_record_name(old, name)
+        name = make_name_relative(old, name)
         return place_of(source, name) if source and not storage.is_absolute(name) else name
 
     def names(self, place: Place, record: str) -> list[str]:
         """Return the names that a stage's catalogue may use for the source record at a given location."""
         source, old = self._source(place), self.old_sources.get(place.asset.family)
         names = names_of(source, record) if source else [record]
-        return [*names, *list_legacy_names(old, names)]
+        return [*names, *list_absolute_names(old, names)]
 
     def _source(self, place: Place) -> Source | None:
         if not place.asset.inputs:
@@ -90,7 +89,7 @@ Home = LineageOutputs
 
 def finished(places: Sequence[Place], recipe: Recipe) -> LineageOutputs:
     """Collect the finished outputs among `places`, and the recipe's sources, for lineage queries."""
-    published = [place for place in places if place.manifest is not None and not is_stand_in(place)]
+    published = [place for place in places if place.manifest is not None and not place.is_borrowed]
     return LineageOutputs(published, recipe.sources.given())
 
 

@@ -17,7 +17,6 @@ from itertools import islice
 import numpy as np
 import numpy.typing as npt
 
-from nextscale.assets.compat.legacy_outputs import is_legacy_version
 from nextscale.assets.home.locate import Place
 from nextscale.assets.lineage.home import files
 from nextscale.assets.pack.packing import PACKS
@@ -92,7 +91,7 @@ def find_reading(training: Place, recipe: Recipe | None, packs: Place | None) ->
     stage = recipe.stages.get(training.asset.key.partition("/")[2]) if recipe else None
     if not (recipe and stage and packs and packs.manifest):
         return None
-    if is_legacy_version(training.version) or is_legacy_version(packs.version):
+    if training.is_adopted or packs.is_adopted:
         return None
     tables = (read_table(storage.join(packs.folder, path), ["pack"]) for path in files(packs, PACKS))
     numbers = array("i", (number for table in tables for number in table["pack"].to_pylist()))

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import replace
 
-from nextscale.assets.compat.legacy_home import list_legacy_sources
 from nextscale.assets.home.history.origins import find_origin
 from nextscale.assets.home.history.stored import StoredOutput
 from nextscale.assets.home.project import Project
@@ -21,7 +20,7 @@ def home_with_stale_outputs(stored: Sequence[StoredOutput], project: Project) ->
         [one.place for one in stored if one.place.manifest or one.place.asset.group == "training"],
         project.recipe.sources.given(),
         stale={one.place.folder: one.recipe for one in stored if not one.is_current},
-        old_sources=list_legacy_sources(project.old_home),
+        old_sources=project.adopted.sources.given() if project.adopted else {},
         models=lambda folder: origin.models if (origin := find_origin(project, folder)) else {},
         plugins=lambda folder: origin.plugins if (origin := find_origin(project, folder)) else (),
     )

@@ -12,7 +12,6 @@ from nextscale.assets.checks.kept_records import (
     explain_empty,
     outputs_if_all_empty,
 )
-from nextscale.assets.compat.legacy_outputs import can_be_checked
 from nextscale.assets.execution.build import REUSED, run_checks
 from nextscale.assets.execution.runs import execute
 from nextscale.assets.home.checked_output import build_checked_output
@@ -82,7 +81,7 @@ def refuse_empty(place: Place, locator: Locator) -> None:
     Raises:
         UserError: all drops are empty. The message names the responsible stage, which may be an earlier one.
     """
-    while KEEPS_RECORDS in place.asset.checks and place.manifest and can_be_checked(place):
+    while KEEPS_RECORDS in place.asset.checks and place.manifest and not place.is_adopted:
         if not (
             outputs := outputs_if_all_empty(build_checked_output(place, place.manifest, locator.project))
         ):

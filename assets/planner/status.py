@@ -11,9 +11,13 @@ from __future__ import annotations
 from dataclasses import dataclass, replace
 from typing import Literal
 
-from nextscale.assets.compat.legacy_outputs import is_exempt_from_checks
 from nextscale.assets.graph import job_assets
-from nextscale.assets.home.dagster_records import CHECKS_TAG, MaterializationRecord, Records
+from nextscale.assets.home.dagster_records import (
+    CHECKS_TAG,
+    MaterializationRecord,
+    Records,
+    is_exempt_from_checks,
+)
 from nextscale.assets.home.history.causes import why_outdated, why_stale
 from nextscale.assets.home.locate import Locator
 from nextscale.assets.home.project import Project
@@ -141,7 +145,7 @@ def _status_from_event(
         return StageStatus(asset.key, partition, "stale", counts, place.folder, why=FILES_CHANGED)
     # An output of older code may have been checked last by any version of its job, so accept them all.
     versions = (asset.version, *(asset.earlier_versions if place.older else ()))
-    # Earlier releases included a family's corrections in the code version.
+    # An output that is stored under all of its family's corrections has them in its code version.
     checked = (
         replace(asset, version=one).code_version(locator.project.recipe, with_corrections=is_included)
         for one in versions

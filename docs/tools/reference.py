@@ -1,4 +1,4 @@
-"""Write the generated files: the reference pages, the recipe's JSON Schema and the sampling keywords.
+"""Write the generated files: the reference pages, the recipe's schema and baseline, and sampling keywords.
 
 The files are committed, so that code editors and readers of the repository can use them without a build.
 """
@@ -9,6 +9,7 @@ import json
 from pathlib import Path
 
 from docs.tools.api import api_page
+from docs.tools.baseline import format_baseline
 from docs.tools.commands import commands_page
 from docs.tools.limits import limits_page
 from docs.tools.recipe import recipe_page
@@ -33,6 +34,7 @@ def generated() -> dict[str, str]:
         "docs/reference/limits.md": limits_page(),
         **results_pages(ROOT),
         "pipelines/recipes/recipe.schema.json": json.dumps(editor_schema(), indent=1) + "\n",
+        "jobs/common/fingerprints/baseline.json": format_baseline(ROOT),
         KEYWORDS_FILE: keywords_source(),
     }
 

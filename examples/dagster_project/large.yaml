@@ -1,5 +1,4 @@
 # Drawn scenes of 64 pixels, and models that train in seconds. docs/reference/recipe.md explains the keys.
-format: 2
 name: large
 sources:
   t2i: {kind: scenes, count: 60, size: 64, seed: 1}

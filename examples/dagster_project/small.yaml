@@ -1,5 +1,4 @@
 # Drawn scenes of 32 pixels, and models that train in seconds. docs/reference/recipe.md explains the keys.
-format: 2
 name: small
 sources:
   t2i: {kind: scenes, count: 60, size: 32, seed: 0}

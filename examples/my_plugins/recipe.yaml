@@ -6,7 +6,6 @@
 #
 # See docs/reference/extending.md.
 
-format: 2
 name: my_plugins
 
 model:

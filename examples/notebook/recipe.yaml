@@ -1,6 +1,5 @@
 # A few steps of fine-tuning on generated scenes: small enough for a minute on a laptop, without downloads.
 # For your own images, use the source {kind: folder, uri: ./images}.
-format: 2
 name: tour
 model: {pretrained: builtin}
 sources:

@@ -6,7 +6,7 @@ from typing import Literal
 
 from pydantic import Field
 
-from nextscale.infra.config.section import Section, is_none
+from nextscale.infra.config.section import Section
 from nextscale.infra.hardware.gpu_presence import may_have_gpu
 
 
@@ -37,13 +37,11 @@ class Inference(Section):
     On a CPU, `bf16` is faster only with native instructions, so the recipes `photos` and `folder` choose it
     by the machine. Quantisers and heads always compute in fp32.
     """
-    fast_kernels: bool | None = Field(default=None, exclude_if=is_none)
+    fast_kernels: bool | None = True
     """Whether a CPU uses faster algorithms that round differently: Winograd's convolution in a published
     autoencoder, and one thread for each part of a long pack in the transformer's training.
-
-    If it is not set, it is true in recipe format 3 and false in earlier formats.
     """
-    reduced_decoding: bool | None = Field(default=None, exclude_if=is_none)
+    reduced_decoding: bool | None = None
     """Whether JPEGs above 2 megapixels are decoded at a reduced size for tokens, embeddings and subjects.
 
     That is several times as fast, and changes the resized pixels slightly. Null decodes them in full.
@@ -69,3 +67,7 @@ class Inference(Section):
         otherwise 0.
         """
         return {"auto": None, "cuda": self.gpus_per_worker}.get(self.device or "cpu", 0.0)
+
+
+PLAIN_INFERENCE = Inference(fast_kernels=None)
+"""The settings for a network that runs outside a recipe, whose results must not depend on faster kernels."""

@@ -7,16 +7,31 @@ from dataclasses import dataclass
 from functools import cache
 from typing import Any, Literal, Self, TypeVar
 
-from pydantic import BaseModel, ConfigDict, create_model, model_validator
+from pydantic import BaseModel, ConfigDict, ValidationInfo, create_model, model_validator
+from pydantic.fields import FieldInfo
+from pydantic_core import to_jsonable_python
 
 SCALAR_TYPES = frozenset({bool, int, float, str, type(None)})
 """The types of most settings. Code that walks a recipe skips them, as `isinstance` is slow for models."""
+
+TAGS = ("kind", "mode")
+"""The discriminator keys, whose value selects one of several section types."""
+
+DEFAULTS = "defaults"
+"""The key of a validation context with a function that returns other defaults for a section's class."""
 
 
 class Section(BaseModel):
     """The base class of recipe sections, which are immutable and reject unknown keys, NaN and infinity."""
 
     model_config = ConfigDict(frozen=True, extra="forbid", allow_inf_nan=False)
+
+    @model_validator(mode="before")
+    @classmethod
+    def _apply_kept_defaults(cls, values: Any, info: ValidationInfo) -> Any:
+        """Fill in the defaults that the validation context gives in place of the fields' own."""
+        find_defaults = info.context.get(DEFAULTS) if info.context else None
+        return find_defaults(cls) | values if find_defaults and isinstance(values, dict) else values
 
     @model_validator(mode="after")
     def _limits_admit_something(self) -> Self:
@@ -59,14 +74,31 @@ def add_fields(names: Iterable[str], build: Callable[[str], Any]) -> Callable[[t
     return decorate
 
 
+def get_default(field: FieldInfo) -> Any:
+    """Return a field's default, or None if it has none. Other keys are assumed to be unset."""
+    if field.default_factory:
+        return field.get_default(call_default_factory=True, validated_data={})
+    return None if field.is_required() else field.default
+
+
+def default_to_json(value: Any) -> Any:
+    """Convert a default to JSON as a recipe would write it. A section keeps only its tag and the keys set."""
+    if type(value) in SCALAR_TYPES:
+        return value
+    if isinstance(value, BaseModel):
+        stated = [name for name in type(value).model_fields if name in (*TAGS, *value.model_fields_set)]
+        return {name: default_to_json(getattr(value, name)) for name in stated}
+    if isinstance(value, dict):
+        return {key: default_to_json(one) for key, one in value.items()}
+    return to_jsonable_python(value)
+
+
 def is_none(value: object) -> bool:
-    """Return whether a value is None. Use it as `exclude_if` to omit an unset setting from stored recipes."""
+    """Return whether a value is None. A stored file uses it as `exclude_if`, to omit a key that is unset.
+
+    Settings omit no key, because a reader would fill it in with a default that may have changed.
+    """
     return value is None
-
-
-def _is_empty(value: object) -> bool:
-    """Return whether a collection is empty. Use it as `exclude_if` to omit an empty setting when storing."""
-    return not value
 
 
 @dataclass(frozen=True)

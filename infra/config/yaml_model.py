@@ -8,6 +8,7 @@ member of a union.
 from __future__ import annotations
 
 import difflib
+import io
 import re
 from collections.abc import Callable, Container, Iterator, Mapping
 from fnmatch import fnmatch
@@ -19,10 +20,10 @@ import yaml
 from pydantic import BaseModel, ValidationError
 from pydantic_core import ErrorDetails
 
-from nextscale.infra.compat.moved_recipes import follow_recipe_move
 from nextscale.infra.config import safe_yaml
 from nextscale.infra.config.safe_yaml import copy_values
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import held_files
 from nextscale.infra.files.text import decode_text
 
 M = TypeVar("M", bound=BaseModel)
@@ -38,6 +39,7 @@ def load_yaml_model(
     *,
     context: dict[str, Any] | None = None,
     parse: Callable[[str, str], dict[str, Any]] | None = None,
+    convert: Callable[[dict[str, Any]], tuple[dict[str, Any], dict[str, Any]]] | None = None,
 ) -> M:
     """Read a YAML file into a pydantic model, and apply command-line overrides.
 
@@ -51,6 +53,8 @@ def load_yaml_model(
         context: the context for the model's validators. Three entries are added: `path`, `written` (the
             file's own values) and `overridden` (the dotted keys of `overrides`, in order).
         parse: a function that returns the values of the file's text and path, if they are not plain YAML.
+        convert: a function that takes the values with the overrides, and returns the values to validate and
+            further entries of the context.
 
     Raises:
         UserError: the file is unreadable or not valid YAML, a key is unknown, or a value is invalid. The
@@ -64,7 +68,8 @@ def load_yaml_model(
     context = {"path": path, "written": copy_values(written), "overridden": typed.keys(), **(context or {})}
     for key, value in typed.items():
         _set(data, key, _parse_override_value(value))
-    return _validate(model, path, node, data, typed, context)
+    data, more = convert(data) if convert else (data, {})
+    return _validate(model, path, node, data, typed, context | more)
 
 
 def _validate(
@@ -145,7 +150,7 @@ def _refuse_bad_keys(node: yaml.Node | None, path: str) -> None:
 
 def _read(path: str) -> str:
     try:
-        with open(follow_recipe_move(path), "rb") as file:
+        with io.BytesIO(held) if (held := held_files.FILES.get(path)) else open(path, "rb") as file:
             data = file.read(safe_yaml.MAX_BYTES + 1)
         if len(data) > safe_yaml.MAX_BYTES:
             line = data.count(b"\n") + 1

@@ -30,7 +30,7 @@ from typing import IO, Any, TypeVar, cast
 import fsspec
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.files import hub_datasets, object_stores
+from nextscale.infra.files import held_files, hub_datasets, object_stores
 from nextscale.infra.files.full_disk import DiskFullError, explain_full_disk, find_full_disk, scratch_folder
 from nextscale.infra.files.permissions import explain_denied_writes
 from nextscale.infra.files.remote_file import RemoteFile
@@ -146,7 +146,7 @@ def exists(uri: str) -> bool:
         except (FileNotFoundError, NotADirectoryError):
             return False
 
-    return _guard(uri, find)
+    return uri in held_files.FILES or _guard(uri, find)
 
 
 def is_there(uri: str) -> bool:
@@ -166,11 +166,16 @@ def read_bytes(uri: str, limit: int | None = None) -> bytes:
             raise UserError(f"{size} bytes exceed the limit of {limit}", uri)
         return bytes(fs.cat_file(path))
 
-    return _guard(uri, read)
+    return held_files.FILES[uri] if uri in held_files.FILES else _guard(uri, read)
 
 
 def find_bytes(uri: str) -> bytes | None:
     """Read a small file, or return None if it does not exist. On S3, this takes a single request."""
+    return held_files.FILES[uri] if uri in held_files.FILES else find_stored_bytes(uri)
+
+
+def find_stored_bytes(uri: str) -> bytes | None:
+    """Read a small file as `find_bytes` does, but never a file that is only held in memory."""
 
     def read(fs: Any, path: str) -> bytes | None:
         try:
@@ -343,10 +348,14 @@ def publish_if_changed(uri: str, data: bytes) -> None:
 
 def publish_parts(uri: str, parts: Sequence[bytes | memoryview]) -> None:
     """Write the concatenated parts to a file atomically. Unlike `publish_bytes`, compute no checksum."""
+    if held_files.is_holding(uri):
+        held_files.FILES[uri] = b"".join(parts)
+        return
     if is_remote(uri):
         _guard(uri, lambda fs, path: fs.pipe_file(path, b"".join(parts)))
     else:
         _guard(uri, lambda _fs, path: _publish_local(Path(path), parts))
+    held_files.FILES.pop(uri, None)
 
 
 def copy(source: str, target: str) -> None:
@@ -363,6 +372,15 @@ def copy(source: str, target: str) -> None:
     else:
         temporary.replace(target)
         temporary.unlink(missing_ok=True)  # A rename does nothing if both names are links to one file.
+
+
+def move(source: str, target: str) -> None:
+    """Replace a file with another file of the same store. On a local disk, this is an atomic rename."""
+    if is_remote(target):
+        copy(source, target)
+        remove(source)
+    else:
+        _guard(target, lambda _fs, path: os.replace(source, path))
 
 
 def remove(uri: str) -> None:

@@ -9,7 +9,7 @@ from typing import Any, Self, TypeVar, cast
 from pydantic import BaseModel, Field, JsonValue, ValidationInfo, field_validator, model_validator
 
 from nextscale.infra.config.safe_yaml import convert_unquoted
-from nextscale.infra.config.section import SCALAR_TYPES, Section, is_none
+from nextscale.infra.config.section import SCALAR_TYPES, Section
 from nextscale.infra.plugins.source import Source, find_source, is_file, split_target
 
 T = TypeVar("T")
@@ -25,9 +25,9 @@ class Code(Section):
 
     checksum: str = Field(pattern="^[0-9a-f]{16}$")
     """The checksum of the part of the source code that the target uses."""
-    folder: str | None = Field(default=None, exclude_if=is_none)
+    folder: str | None = None
     """The folder that contains the plug-in's file or package. Null for an installed package."""
-    archive: str | None = Field(default=None, exclude_if=is_none)
+    archive: str | None = None
     """The URI of a zip file of the source code, for machines that lack the files. It is set only for jobs."""
 
 
@@ -54,7 +54,7 @@ class Plugin(Section):
     """The number of GPUs per worker. It may be a fraction."""
     timeout: float = Field(default=_TIMEOUT, gt=0, le=1_000_000)
     """The timeout in seconds for loading the plug-in, and for each call."""
-    code: Code | None = Field(default=None, exclude_if=is_none)
+    code: Code | None = None
     """The checksum and location of the source code. It is filled in when the recipe is read; do not set it.
     """
 

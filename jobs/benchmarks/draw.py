@@ -46,7 +46,7 @@ def run(spec: JobSpec[DrawSettings], report: Reporter) -> Manifest:
     arguments = (spec, True, prompts.kind)
     receipts = run_units(output, units, Drawer, report, spec.resources, arguments=arguments, noun="images")
     how: dict[str, object] = {"seed": spec.seed, "samples": samples, "think": settings.think}
-    how |= settings.sampling.model_dump(exclude_none=True)
+    how |= settings.sampling.list_stated()
     how |= refined_by(Refiner.among(spec.inputs, settings.refinement))
     files = [
         output.publish(DRAWN, json.dumps(how).encode()),

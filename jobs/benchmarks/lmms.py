@@ -90,7 +90,7 @@ def run(spec: JobSpec[LmmsSettings], report: Reporter) -> Manifest:
     identity = (
         as_compared(benchmark, {"python": True, "stages": True, "sampling": True}) | done[0].metadata["by"]
     )
-    identity |= {"seed": spec.seed, **spec.settings.drawing.sampling.model_dump(exclude_none=True)}
+    identity |= {"seed": spec.seed, **spec.settings.drawing.sampling.list_stated()}
     earlier = list(earlier_alike(spec, identity).values())
     caveats = {
         f"only {benchmark.limit} questions of each task": benchmark.limit,

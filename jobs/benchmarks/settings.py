@@ -6,7 +6,7 @@ from typing import Annotated, Literal, Self
 
 from pydantic import BeforeValidator, Field, PrivateAttr, model_validator
 
-from nextscale.infra.config.section import Section, Weights, is_none
+from nextscale.infra.config.section import Section, Weights
 from nextscale.infra.plugins.settings import Plugin
 from nextscale.jobs.common.vlm.settings import InClusterVllm, OpenAiEndpoint, TransformersModel
 from nextscale.jobs.evaluate.settings import Sampling
@@ -88,7 +88,7 @@ class PromptSettings(Section):
     """The maximum number of prompts per category, for a quick run. null uses all prompts."""
     rewriter: Rewriter | None = None
     """A language model that rewrites the prompts before images are generated. null keeps them unchanged."""
-    protocol: _Protocol = Field(default="original", exclude_if=lambda name: name == "original")
+    protocol: _Protocol = "original"
     """The version of GEdit's script to follow when preparing the images for the judge.
 
     `original` uses the dataset's `input_image`, and resizes the edited image to match. `area_512` follows
@@ -290,7 +290,7 @@ class DrawSettings(Section):
     sampling: Sampling
     samples: int | None = None
     think: bool = False
-    refinement: Refinement | None = Field(default=None, exclude_if=is_none)
+    refinement: Refinement | None = None
     """The diffusion decoder's settings, if it is used. The last `diffusion/<stage>` is then also an input."""
 
 

@@ -15,7 +15,7 @@ import torch
 from PIL import Image
 from torch import Tensor
 
-from nextscale.infra.config.inference import Inference
+from nextscale.infra.config.inference import PLAIN_INFERENCE, Inference
 from nextscale.jobs.common.encoders.transformers_encoder import CPU_BATCH, PublishedEncoder
 from nextscale.jobs.common.models.errors import blame_setting
 from nextscale.jobs.common.runtime.batch_runner import Network, Runner
@@ -46,7 +46,7 @@ def load_judge(
         UserError: the encoder cannot be loaded.
     """
     require_judge(name, setting)
-    runner = Runner(device, inference or Inference())
+    runner = Runner(device, inference or PLAIN_INFERENCE)
     with blame_setting(setting, _FIX):
         if is_inception(name) or setting == FID:
             return InceptionJudge(name, runner, setting)

@@ -30,6 +30,7 @@ from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, Receip
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.charts.bars import bar_chart
 from nextscale.jobs.common.charts.sheets import SampleRow, contact_sheet, sample_grid
+from nextscale.jobs.common.fingerprints.baseline import dump_compactly
 from nextscale.jobs.common.training.checkpoints.reading import finished_steps, read_checkpoint
 from nextscale.jobs.curate.catalogue import kept_rows
 from nextscale.jobs.curate.corrections.settings import captioned_folders
@@ -246,7 +247,7 @@ def _store_and_score(
     drawn = []
     for number, (seed, image) in enumerate(zip(seeds, images, strict=True)):
         path = f"data/{folder}/{number}.png"
-        made_by = {"prompt": case.prompt, "seed": seed, "sampling": sampling.model_dump()}
+        made_by = {"prompt": case.prompt, "seed": seed, "sampling": dump_compactly(sampling)}
         row = {"prompt": case.prompt, "step": step, "sample": number, "seed": seed, "path": path}
         drawn.append((output.publish(path, png_bytes(image, made_by)), row | score(image, case.truth)))
     return drawn

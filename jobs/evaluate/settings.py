@@ -3,27 +3,16 @@
 from __future__ import annotations
 
 import re
-from functools import partial
-from operator import eq, not_
 from typing import Annotated, Any, Literal
 
 from pydantic import Field, create_model
 
-from nextscale.infra.config.section import Section, Weights, is_none
+from nextscale.infra.config.section import Section, Weights
+from nextscale.jobs.common.fingerprints.baseline import dump_compactly
 from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.tokenize.diffusion.settings import Refinement
 from nextscale.jobs.tokenize.tokenizer.settings import Level
 from nextscale.model.transformer.generation.sampling_options import DEFAULTS, OPTIONS, TYPES, SamplingOptions
-
-_ALWAYS_WRITTEN = (
-    *("guidance", "final_guidance", "image_guidance", "unguided_scales"),
-    *("temperature", "final_temperature", "top_k", "top_p"),
-)
-"""The sampling options that are serialised even when they have their default value.
-
-Options that were added later are omitted at their default, so that stored settings stay the same and earlier
-releases can read them.
-"""
 
 
 def _with_sampling_keys(section: type[Section]) -> type[Section]:
@@ -31,8 +20,7 @@ def _with_sampling_keys(section: type[Section]) -> type[Section]:
     keys: dict[str, Any] = {}
     for name, option in OPTIONS.items():
         default = DEFAULTS[name]
-        exclude_if = None if name in _ALWAYS_WRITTEN else partial(eq, default)
-        field = Field(default, description=option.description, exclude_if=exclude_if, **option.bounds)
+        field = Field(default, description=option.description, **option.bounds)
         keys[name] = (TYPES[name] | None if default is None else TYPES[name], field)
     return create_model(
         section.__name__, __base__=section, __module__=__name__, __doc__=section.__doc__, **keys
@@ -43,7 +31,7 @@ def _with_sampling_keys(section: type[Section]) -> type[Section]:
 class Sampling(Section):
     """Sampling settings for images and text."""
 
-    # Type checkers must see the keys that were released as attributes. A new option needs no line here.
+    # Type checkers must see the keys that the code uses as attributes. Other options need no line here.
     guidance: float = SamplingOptions.guidance
     final_guidance: float | None = SamplingOptions.final_guidance
     image_guidance: float | None = SamplingOptions.image_guidance
@@ -55,6 +43,10 @@ class Sampling(Section):
     text_temperature: float | None = SamplingOptions.text_temperature
     skipped_scales: int = SamplingOptions.skipped_scales
     edit_guidance: float | None = SamplingOptions.edit_guidance
+
+    def list_stated(self) -> dict[str, Any]:
+        """Return the options that identify the samples in a report: those of a fingerprint, without nulls."""
+        return {name: value for name, value in dump_compactly(self).items() if value is not None}
 
 
 INCEPTION = "inception"
@@ -91,7 +83,7 @@ class Evaluation(Section):
     samples_per_prompt: int = Field(default=4, ge=1)
     """The number of images to generate for each prompt."""
     sampling: Sampling = Sampling()
-    refine: bool = Field(default=False, exclude_if=not_)
+    refine: bool = False
     """Whether to decode the images with the diffusion decoder instead of the tokenizer's decoder."""
 
 
@@ -111,7 +103,7 @@ class EvaluateSettings(Section):
     model: Model
     keep_every: int | None = None
     """The stage's interval between kept checkpoints. Some prompts are also sampled from each of those."""
-    refinement: Refinement | None = Field(default=None, exclude_if=is_none)
+    refinement: Refinement | None = None
 
 
 class InContextSettings(Section):

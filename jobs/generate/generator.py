@@ -22,6 +22,7 @@ from PIL import Image
 from nextscale.infra.config.inference import Inference
 from nextscale.infra.errors import UserError
 from nextscale.infra.notices import Notice, warn
+from nextscale.jobs.common.fingerprints.baseline import dump_compactly
 from nextscale.jobs.common.formats.sequences import LINE_BREAK
 from nextscale.jobs.common.media.images import fit_to
 from nextscale.jobs.common.media.tensors import to_images, to_tensor
@@ -590,7 +591,7 @@ def generate(
         "mode": asks[0].mode,
         "images": [hashlib.sha256(image.tobytes()).hexdigest() for image in asks[0].images],
         "schedule": generator.schedule.name,
-        "sampling": sampling.model_dump(),
+        "sampling": dump_compactly(sampling),
         "model": model_hash(checkpoint),
         "tokenizer": model_hash(tokenizer),
         **refined_by(refiner),

@@ -13,6 +13,7 @@ import torch
 from PIL import Image
 
 from nextscale.infra.errors import UserError
+from nextscale.jobs.common.fingerprints.baseline import dump_compactly
 from nextscale.jobs.common.media.tensors import to_tensor
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.generate.generator import Ask, Generator, of_images
@@ -68,7 +69,7 @@ class Task:
             "mode": mode,
             "images": [_hash(composite_on_white(image)) for image in images(turns[-1])],
             "schedule": schedule.name,
-            "sampling": self._settings.model_dump(),
+            "sampling": dump_compactly(self._settings),
         }
         """The provenance of the samples: the inputs and settings other than the model, prompt and seed."""
 

@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from operator import not_
 from typing import Annotated, Literal
 
 from pydantic import Field
 
-from nextscale.infra.config.section import Section, _is_empty, is_none
+from nextscale.infra.config.section import Section
 from nextscale.infra.outputs.document import Family
 from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.curate.scores.licence_settings import Licence
@@ -39,11 +38,11 @@ class Portion(Section):
     """The topics from `curation.t2i.topics` to select. A document must have one of them."""
     min_aesthetic: float | None = None
     """The minimum aesthetic score, on the scale of `curation.t2i.embedding.aesthetic`."""
-    best: float | None = Field(default=None, gt=0, le=1, exclude_if=is_none)
+    best: float | None = Field(default=None, gt=0, le=1)
     """The fraction of the family's documents to select, by the highest aesthetic scores (paper 3.2.4)."""
-    scores: dict[str, Bounds] = Field(default={}, exclude_if=_is_empty)
+    scores: dict[str, Bounds] = Field(default={})
     """Bounds on the `scores` of the family's curation, by name. Documents without the score are left out."""
-    licences: list[Licence] = Field(default=[], exclude_if=_is_empty)
+    licences: list[Licence] = Field(default=[])
     """The allowed licences, such as `cc-by`, which covers all its versions.
 
     This needs the score `builtin:licence`.
@@ -88,7 +87,7 @@ class Packing(Section):
     Documents that share content, such as an image, are held out together. For millions of documents, 0.001 is
     enough.
     """
-    min_held_out: int = Field(default=0, ge=0, exclude_if=not_)
+    min_held_out: int = Field(default=0, ge=0)
     """The number of documents of each family to hold out if `held_out` gives fewer, up to half of the family.
 
     Above 0, a family that has no documents, or cannot spare any, is left out of the mixture with a warning,
@@ -102,13 +101,13 @@ class Packing(Section):
     """
     repeat_scarce: bool = False
     """Whether to repeat scarce subsets as often as needed to pack every document, instead of `repeats`."""
-    max_packs: int | None = Field(default=None, ge=1, exclude_if=is_none)
+    max_packs: int | None = Field(default=None, ge=1)
     """The approximate maximum number of training packs. Null: no limit.
 
     If there is more data, a random subset with the mixture's proportions is packed. A fit sets this to the
     number of packs that the stage can read.
     """
-    compact: bool = Field(default=False, exclude_if=not_)
+    compact: bool = False
     """Whether to avoid storing the same codes twice, in two ways.
 
     The copies of a repeated document divide its `tokens.views` among them. A stage whose packs would equal
@@ -165,7 +164,7 @@ class PackSettings(Section):
     """
     forgotten: tuple[int, ...] = ()
     """The sample ids that were taken down with `nextscale forget`, which no pack may contain."""
-    rebalancing: Rebalancing | None = Field(default=None, exclude_if=is_none)
+    rebalancing: Rebalancing | None = None
     """The limit on each portion's share, if the stage has `readings`."""
-    same_as: str | None = Field(default=None, exclude_if=is_none)
+    same_as: str | None = None
     """The key of the previous stage's packs, if `packing.compact` lets this stage use their files."""

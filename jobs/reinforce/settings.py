@@ -3,13 +3,12 @@
 from __future__ import annotations
 
 import math
-from operator import not_
 from typing import Annotated, Any, Literal, Self
 
 from pydantic import BeforeValidator, ConfigDict, Field, model_validator
 
 from nextscale.infra.config.inference import Inference
-from nextscale.infra.config.section import Section, Weights, is_none
+from nextscale.infra.config.section import Section, Weights
 from nextscale.infra.plugins.settings import Plugin
 from nextscale.jobs.common.models.settings import Model, SmallDecoderName
 from nextscale.jobs.common.vlm.settings import InClusterVllm, SourceText, TransformersModel, VlmSettings
@@ -75,7 +74,7 @@ class ServedReward(Reward):
     kind: Literal["http"] = "http"
     url: str = Field(pattern="^https?://")
     """The server's URL. It is not part of the fingerprint, because servers move between runs."""
-    version: str | None = Field(default=None, coerce_numbers_to_str=True, exclude_if=is_none)
+    version: str | None = Field(default=None, coerce_numbers_to_str=True)
     """A label that identifies the reward model, together with the reward's name. Changing it retrains."""
 
 
@@ -88,7 +87,7 @@ class ClipReward(Reward):
 
     It is null if `encoder` is set.
     """
-    encoder: AnyEmbedder | None = Field(default=None, exclude_if=is_none)
+    encoder: AnyEmbedder | None = None
     """An encoder with a text tower to use instead of `model`, of any kind that curation accepts."""
 
     @model_validator(mode="before")
@@ -137,16 +136,16 @@ class LikenessReward(RealImagesReward):
     kind: Literal["likeness"] = "likeness"
     encoder: AnyEmbedder
     """The image encoder, of any kind that curation accepts. It needs no text tower."""
-    by: Literal["caption", "class"] = Field(default="caption", exclude_if=lambda by: by == "caption")
+    by: Literal["caption", "class"] = "caption"
     """Whether the real images are those with the prompt as their caption, or those of the prompt's class.
 
     A prompt's class is the folder that has most of its images. Without such a folder, the caption is used.
     """
-    contrast: float = Field(default=0.0, ge=0, le=1, exclude_if=not_)
+    contrast: float = Field(default=0.0, ge=0, le=1)
     """The weight with which the likeness to up to four other classes is subtracted. It needs `by: class`."""
-    variety: float = Field(default=0.0, ge=0, le=1, exclude_if=not_)
+    variety: float = Field(default=0.0, ge=0, le=1)
     """The weight with which training adds an image's mean cosine distance to the rest of its group."""
-    side: int | None = Field(default=None, ge=32, le=1024, exclude_if=is_none)
+    side: int | None = Field(default=None, ge=32, le=1024)
     """The size in pixels at which an encoder from transformers sees the images; null: its usual size.
 
     A smaller size is faster. Use a multiple of the encoder's patch size, which is 14 for DINOv2.
@@ -254,9 +253,7 @@ class SceneEdits(Section):
 
     edits: int = Field(ge=1, le=20_000)
     """The number of random edits to generate as training prompts."""
-    tasks: list[EditTask] = Field(
-        default=list(_USUAL_EDITS), min_length=1, exclude_if=lambda tasks: tuple(tasks) == _USUAL_EDITS
-    )
+    tasks: list[EditTask] = Field(default=list(_USUAL_EDITS), min_length=1)
     """The kinds of edit. Choose kinds that the model gets right only sometimes, so that a group's rewards
     differ.
     """
@@ -277,7 +274,7 @@ class Compare(Section):
 
     samples: int = Field(default=32, ge=2, le=100_000)
     """The number of images that each of the two models generates, spread over the training prompts."""
-    samples_per_prompt: int = Field(default=1, ge=1, exclude_if=lambda count: count == 1)
+    samples_per_prompt: int = Field(default=1, ge=1)
     """The least number of samples for each compared prompt. Variety is measured among a prompt's samples."""
     sampling: Sampling | None = None
     """The sampling settings of both models. Null uses `evaluation.sampling`, as `nextscale generate` does."""
@@ -357,14 +354,14 @@ class Reinforcement(Section):
     """Whether to divide the advantages by the group's standard deviation, as in the paper's eq. 4."""
     rewards: dict[str, AnyReward] = Field(default={"claims": SceneReward()}, min_length=1)
     """The reward models, by name."""
-    judge_rollouts: bool = Field(default=True, exclude_if=bool)
+    judge_rollouts: bool = True
     """Whether rewards with `weight: 0` score every rollout. If false, only `compare` uses them."""
-    reliability_groups: int = Field(default=0, ge=0, le=64, exclude_if=not_)
+    reliability_groups: int = Field(default=0, ge=0, le=64)
     """The number of groups on which to test, before training, whether each reward ranks images reliably.
 
     Changing it does not retrain.
     """
-    compare: Compare | None = Field(default=None, exclude_if=is_none)
+    compare: Compare | None = None
     """The comparison of the rewards before and after training, `evaluation/rl/rewards`; null: none.
 
     Changing it does not retrain.
@@ -393,7 +390,7 @@ class Reinforcement(Section):
 
     This is useful for edits, whose inputs are long.
     """
-    gpu_precision: Literal["auto", "fp32"] = Field(default="auto", exclude_if=lambda name: name == "auto")
+    gpu_precision: Literal["auto", "fp32"] = "auto"
     """The precision of the transformer's rollouts and updates on a GPU, as for a stage's `gpu_precision`."""
     learning_rate: float = Field(gt=0)
     """The peak learning rate."""
@@ -530,11 +527,11 @@ class ReinforceSettings(Section):
     vlm: VlmSettings = SourceText()
     evaluated: Literal["scenes"] | int | list[str] = "scenes"
     """The evaluation's prompts, which are excluded from the random training prompts."""
-    captions: CaptionChoice | None = Field(default=None, exclude_if=is_none)
+    captions: CaptionChoice | None = None
     """The choice of curated captions, or None if the prompts have another form."""
-    semantic: Annotated[str | None, Weights()] = Field(default=None, exclude_if=is_none)
+    semantic: Annotated[str | None, Weights()] = None
     """The name of the pretrained semantic encoder, if a reward uses that encoder."""
-    small_decoder: SmallDecoderName = Field(default=None, exclude_if=is_none)
+    small_decoder: SmallDecoderName = None
     """The decoder of the rollouts, or None for the tokenizer's own decoder."""
 
 

@@ -4,12 +4,11 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection
-from operator import not_
 from typing import Annotated, Any, Literal, Self
 
 from pydantic import ConfigDict, Field, model_validator
 
-from nextscale.infra.config.section import Section, Weights, is_none
+from nextscale.infra.config.section import Section, Weights
 from nextscale.infra.families import FAMILIES
 from nextscale.infra.outputs.document import Family
 from nextscale.jobs.common.models.settings import Model, SmallDecoderName
@@ -126,9 +125,7 @@ class Stage(Section):
     (`pretrain_256@5000` or `pretrain_256@best`), the average of several checkpoints without the optimizer
     state (`pretrain_256@4000+4500+5000`), or a nextscale model as a folder or Hugging Face name.
     """
-    resume_from: str | None = Field(
-        default=None, pattern=r"^[0-9a-f]{16}@[1-9][0-9]{0,9}$", exclude_if=is_none
-    )
+    resume_from: str | None = Field(default=None, pattern=r"^[0-9a-f]{16}@[1-9][0-9]{0,9}$")
     """A checkpoint of this stage in the home, as `<fingerprint>@<step>`, from which to go on with other data.
 
     `nextscale continue` sets it if the data has changed. The training keeps the checkpoint's weights,
@@ -141,7 +138,7 @@ class Stage(Section):
     `connector` trains only their input side, including the image embeddings, and `head` trains only their
     output rows.
     """
-    lora: Lora | None = Field(default=None, exclude_if=is_none)
+    lora: Lora | None = None
     """The settings of a LoRA to train instead of all weights, such as `{rank: 16}`.
 
     The weights added for images are trained too, if `trainable` names them or if they have never been
@@ -153,7 +150,7 @@ class Stage(Section):
     """The length of the stage as a token budget, such as `3.4e12`."""
     epochs: float | None = Field(default=None, gt=0)
     """The length of the stage as a number of passes over all packs."""
-    readings: Readings | None = Field(default=None, exclude_if=is_none)
+    readings: Readings | None = None
     """A length that follows the data, such as `{mean: 4, max: 12}`. `steps`, `tokens` and `epochs` win."""
     packs_per_step: int = Field(default=2, ge=1)
     """The global batch size, in packs (packed sequences).
@@ -185,12 +182,12 @@ class Stage(Section):
     """The peak learning rate. With 0, the stage only measures its losses and changes no weights."""
     new_learning_rate: float | None = Field(default=None, ge=0)
     """The peak learning rate of the weights added for images, on the same schedule. Null: `learning_rate`."""
-    embedding_learning_rate: float | None = Field(default=None, ge=0, exclude_if=is_none)
+    embedding_learning_rate: float | None = Field(default=None, ge=0)
     """The peak learning rate of the text embeddings, on the same schedule. Null: `learning_rate`.
 
     If most words are rare, try ten times `learning_rate`.
     """
-    optimizer: OptimizerName = Field(default="adamw", exclude_if=lambda name: name == "adamw")
+    optimizer: OptimizerName = "adamw"
     """The optimizer. `muon` updates the decoder's matrices with Muon, and all other weights with AdamW.
 
     Muon is meant for small models: every worker holds all weights in fp32, regardless of `zero_stage` and
@@ -207,7 +204,7 @@ class Stage(Section):
     1 gives a cosine schedule, and 0.2 gives warmup-stable-decay. With 0 the rate stays at its peak, so
     raising `steps` later resumes where the shorter training ended.
     """
-    restarts: list[Annotated[int, Field(ge=1)]] = Field(default=[], exclude_if=not_)
+    restarts: list[Annotated[int, Field(ge=1)]] = Field(default=[])
     """The steps at which the learning rate schedule ends and begins again with a new warm-up (warm restarts).
 
     `nextscale continue` adds the last step of the training that it extends.
@@ -237,18 +234,18 @@ class Stage(Section):
 
     If omitted, it is turned on when the GPUs need it.
     """
-    compile: bool = Field(default=False, exclude_if=not_)
+    compile: bool = False
     """Whether to compile the layers on CPUs too. On GPUs they are always compiled.
 
     Compiling needs a C++ compiler, and saves a few per cent of a long training's time. It affects rounding,
     so it is never turned on automatically.
     """
-    cpu_precision: Literal["fp32", "bf16"] = Field(default="fp32", exclude_if=lambda name: name == "fp32")
+    cpu_precision: Literal["fp32", "bf16"] = "fp32"
     """The precision of matrix products on a CPU.
 
     `bf16` is faster only with native instructions, so the recipe `photos` chooses it by the machine.
     """
-    gpu_precision: Literal["auto", "fp32"] = Field(default="auto", exclude_if=lambda name: name == "auto")
+    gpu_precision: Literal["auto", "fp32"] = "auto"
     """The precision of matrix products on a GPU.
 
     `auto` is bf16, or fp16 with loss scaling on a GPU that has no bf16, such as a T4. Set `fp32` if the model
@@ -441,13 +438,6 @@ def keep_chosen_mixtures(recipe: dict[str, Any], chosen: Collection[str]) -> dic
 _ZEROS = ("0", "0.0")
 
 
-_LOSSY_FROM, _ALL_PACKS = 500_000_000, "learnt_from_all_packs"
-"""A parameter count and a manifest key, which together identify trainings hit by a bug in release 0.1.1.
-
-Above this number of trainable parameters, that release could skip some packs of a step. Later releases add
-the key to the manifest of such a training, to show that it is not affected.
-"""
-
 HOW_IT_RUNS = frozenset(
     {
         "workers",
@@ -483,8 +473,8 @@ class Previews(Section):
     seed: int
     captioned: list[str]
     """The output folders of `t2i/captioned`, if the sample prompts are taken from training captions."""
-    small_decoder: SmallDecoderName = Field(default=None, exclude_if=is_none)
-    at_checkpoints: bool = Field(default=True, exclude_if=bool)
+    small_decoder: SmallDecoderName = None
+    at_checkpoints: bool = True
     """Whether every checkpoint gets samples, besides the steps that the clock selects."""
 
 
@@ -499,7 +489,7 @@ class TrainSettings(Section):
     model: Model
     needed: tuple[int, ...] = ()
     """The steps whose checkpoints must be kept, because later stages start from them."""
-    previews: Previews | None = Field(default=None, exclude_if=is_none)
+    previews: Previews | None = None
     """The settings for sample images. They are added at launch, because they do not affect the result."""
 
     def keeps(self, step: int) -> bool:

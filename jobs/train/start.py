@@ -19,6 +19,8 @@ from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, find_manifest, read_manifest
+from nextscale.jobs.common.formats.schemas import OLDEST_FORMAT
+from nextscale.jobs.common.formats.token_readers import PackReader
 from nextscale.jobs.common.models.configuration import reconfigure_transformer
 from nextscale.jobs.common.models.load import (
     REBUILD,
@@ -31,16 +33,17 @@ from nextscale.jobs.common.models.load import (
 )
 from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.common.models.stored import StoredTensors
+from nextscale.jobs.common.training.checkpoints.files import PT_MARKER, files_by_step
 from nextscale.jobs.common.training.checkpoints.merged_lora import FACTORS
 from nextscale.jobs.common.training.checkpoints.reading import Saved, read_checkpoints
 from nextscale.jobs.common.training.loop import Task, task_of
 from nextscale.jobs.common.training.process_group import ALONE, World
 from nextscale.jobs.common.training.reporting.publish import publish_folder
 from nextscale.jobs.common.training.reporting.run_files import export_folder
-from nextscale.jobs.compat.legacy_trainings import keep_earlier_vocabulary
 from nextscale.jobs.train.base_model import Base, base_of
 from nextscale.jobs.train.settings import Stage, TrainSettings
 from nextscale.model.meta_init import allocate, init_on_meta
+from nextscale.model.text import without_added_markers
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.model import NextScaleTransformer
 
@@ -169,7 +172,9 @@ def _find_compatible_base(task: Task[TrainSettings], world: World) -> Base | Non
 def _new_model(task: Task[TrainSettings]) -> NextScaleTransformer:
     """Create a transformer with random weights, or from a language model plus new weights for images."""
     tokenizer = load_tokenizer(task.inputs["tokenizer/joint"][0])
-    text = keep_earlier_vocabulary(load_text(task.settings.model.text_tokenizer), task)
+    text = load_text(task.settings.model.text_tokenizer)
+    # The vocabulary's size affects the random initialisation of every weight of a new model.
+    text = without_added_markers(text) if continues_first_format(task) else text
     with torch.random.fork_rng(devices=[]):
         torch.manual_seed(task.seed)
         return new_transformer(task.settings.model, tokenizer, text)
@@ -291,3 +296,16 @@ def _publish_model(model: NextScaleTransformer, spec: JobSpec[Any], folder: str)
         Manifest(asset=spec.asset, partition=None, fingerprint=spec.fingerprint, files=files, counts=Counts())
     )
     return folder
+
+
+def continues_first_format(task: Task[TrainSettings]) -> bool:
+    """Return whether a stage has checkpoints or packs in their first format.
+
+    Such a stage keeps the vocabulary and the order of packs that belong to that format. The packs are checked
+    too, so that all runs that share checkpoints make the same decision.
+    """
+    if any(PT_MARKER in names for names in files_by_step(task.output).values()):
+        return True
+    packs = PackReader(task.inputs[f"packs/{task.settings.stage_name}"])
+    # The packs may have been deleted, and a checkpoint must still be exportable then.
+    return len(packs) > 0 and storage.exists(packs.uri(0)) and packs.format(0) == OLDEST_FORMAT

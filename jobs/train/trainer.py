@@ -46,18 +46,15 @@ from nextscale.jobs.common.training.reporting.run_files import (
     name_of,
     training_of,
 )
-from nextscale.jobs.compat.legacy_trainings import continues_first_release
 from nextscale.jobs.train.held_out.evaluator import HeldOutEvaluator
 from nextscale.jobs.train.loader import Batch, PackLoader, PackOrder
 from nextscale.jobs.train.pack_shuffle import POSITIONS, find_first_position
 from nextscale.jobs.train.sample_schedule import TrainingSamples
 from nextscale.jobs.train.settings import (
-    _ALL_PACKS,
-    _LOSSY_FROM,
     Stage,
     TrainSettings,
 )
-from nextscale.jobs.train.start import first_checkpoint, start_model
+from nextscale.jobs.train.start import continues_first_format, first_checkpoint, start_model
 from nextscale.jobs.train.step_metrics import (
     average_losses,
     measure_expert_loads,
@@ -209,8 +206,6 @@ class StageTrainer:
                 output, counts = Output(self._task.output), Counts(total=packs, kept=seen, rejected=rejected)
                 others = [output.publish(FACTORS, save(factors))] if factors else []
                 marks: dict[str, Any] = {}
-                if self._sizes["trained_parameters"] > _LOSSY_FROM:
-                    marks[_ALL_PACKS] = True
                 if self._stage.readings:
                     first, end = self._order.first_position, self._order.find_position(self._stage.steps)
                     marks[POSITIONS] = {"packs": packs, "first": first, "end": end}
@@ -299,7 +294,7 @@ def _open_packs(
     """Return the order in which the stage reads its packs, and the loader that turns a pack into batches."""
     stage, config = task.settings.stage, model.config
     reader = PackReader(task.inputs[f"packs/{task.settings.stage_name}"])
-    permuted, position = continues_first_release(task), find_stage_position(task, len(reader))
+    permuted, position = continues_first_format(task), find_stage_position(task, len(reader))
     order = PackOrder(
         len(reader), stage.packs_per_step, world.size, task.seed, permuted, stage.resumed_steps, position
     )

@@ -10,7 +10,6 @@ from collections import defaultdict
 from collections.abc import Collection, Container, Iterable, Iterator, Sequence
 from typing import TYPE_CHECKING
 
-from nextscale.assets.compat.lost_packs import describe_lost_packs
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.dagster_records import InstanceRecords
 from nextscale.assets.home.history.judges import describe_judges
@@ -122,16 +121,10 @@ def describe_unused_sources(recipe: Recipe) -> Iterator[str]:
 
 
 def describe_training_caveats(project: Project, outputs: Sequence[StageStatus]) -> Iterator[str]:
-    """Yield notes on training outputs about facts that their fingerprints do not capture.
-
-    The notes identify the reward models of RL, and warn of stages that release 0.1.1 trained on too few
-    packs.
-    """
+    """Yield the notes that identify the reward models of RL, which its fingerprint does not capture."""
     for one in outputs:
         if one.asset == "training/rl":
             yield from describe_judges(project, one.folder)
-        elif one.asset.startswith("training/"):
-            yield from describe_lost_packs(project, one.asset, one.folder)
 
 
 def _is_finished(project: Project, output: StageStatus) -> bool:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections import defaultdict
 
-from nextscale.assets.compat.legacy_outputs import can_be_checked
 from nextscale.assets.home.checked_output import build_checked_output
 from nextscale.assets.home.locate import Place, describe
 from nextscale.assets.home.project import Project
@@ -22,7 +21,7 @@ class Warnings:
 
     def check(self, place: Place) -> list[str]:
         """Run the non-blocking checks of a finished output, and return one line for each that fails."""
-        if place.manifest is None or not can_be_checked(place):
+        if place.manifest is None or place.is_adopted:
             return []
         output, lines = build_checked_output(place, place.manifest, self._project), []
         for check in place.asset.checks:

@@ -55,8 +55,8 @@ def status(
     With `variants` or `seeds`, the table covers the first run, followed by the number of finished assets of
     every run. The command changes nothing.
     """
-    from nextscale.assets.compat.returned_records import describe_returned_records
     from nextscale.assets.home.running_jobs import find_running_jobs
+    from nextscale.assets.lineage.returned_records import describe_returned_records
     from nextscale.jobs.ingest.sources.discover import inventories
     from nextscale.pipelines.api.announcements import describe_training_caveats, explain_stale_outputs
     from nextscale.pipelines.cli.formatting.metrics_table import print_metrics, read_metrics

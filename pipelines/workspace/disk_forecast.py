@@ -69,14 +69,13 @@ def check_space_for_run(workspace: Workspace, project: Project, pending: Sequenc
     The estimate takes seconds, so it is made only if a crude upper bound exceeds the free space.
     """
     from nextscale.assets.graph import job_assets
-    from nextscale.assets.home.images.sharing import shares_images
 
     assets, home = {one.key: one for one in job_assets(workspace.recipe)}, workspace.home
     disks = [disk for key in {one.asset for one in pending} if (disk := _find_disk(home, assets[key].area))]
     if not disks:
         return []
     # With sharing, a curation stage that is built again refers to the images that it has stored before.
-    shared = ("curation",) if shares_images(workspace.recipe, home) else ()
+    shared = ("curation",) if workspace.recipe.share_images is not False else ()
     new = Counter(
         one.asset
         for one in pending

@@ -6,6 +6,7 @@ argument but the home.
 
 from __future__ import annotations
 
+import json
 import os
 import shlex
 from contextlib import AbstractContextManager, contextmanager, suppress
@@ -15,15 +16,16 @@ from typing import TYPE_CHECKING
 
 from nextscale.assets.home.corrections import hash_applied_corrections, with_corrections
 from nextscale.assets.home.history.fit import Fit
-from nextscale.assets.home.history.layers import HomeLayers, store_layers
+from nextscale.assets.home.history.layers import HomeLayers, Layers, read_layers, store_layers
 from nextscale.assets.home.history.moved_paths import follow_move
 from nextscale.assets.home.history.recipes import CURRENT as CURRENT
 from nextscale.assets.home.history.recipes import (
-    _unset_gpu_keys_differ,
+    LOCATION,
+    dump_recipe,
     is_archived,
+    recipe_id,
     replace_current,
     require_not_newer,
-    update_paths,
 )
 from nextscale.infra.config.settings import (
     dagster_home,
@@ -31,6 +33,7 @@ from nextscale.infra.config.settings import (
     prepare_dagster_home,
     resolve_home,
 )
+from nextscale.infra.config.yaml_model import load_yaml_model
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.files.permissions import explain_unwritable, nearest_existing
@@ -38,7 +41,9 @@ from nextscale.infra.outputs.formats import NewerFormatError
 from nextscale.infra.plugins.settings import Plugin, map_plugins, plugins_in
 from nextscale.infra.plugins.trust import is_trusted, trust
 from nextscale.infra.system.alive import in_turn
-from nextscale.jobs.common.recipe import Recipe, read_recipe
+from nextscale.jobs.common.fingerprints.baseline import AT_BASELINE
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.pipelines.migrate.home import migrate_home
 
 if TYPE_CHECKING:
     from collections.abc import Collection, Iterator, Sequence
@@ -51,12 +56,6 @@ if TYPE_CHECKING:
     from nextscale.assets.home.project import Project, Watch
     from nextscale.assets.partitions import Drops
     from nextscale.assets.planner.status import StageStatus
-
-LAY = "recipes/home"
-"""The file that records where the home was when its recipe was written.
-
-If the home has moved since then, paths in the recipe may have moved with it.
-"""
 
 _HISTORY = ("history/runs.db", "history/runs/index.db", "schedules/schedules.db")
 """The paths of Dagster's SQLite databases within its folder, except the event logs of individual runs."""
@@ -82,6 +81,11 @@ class Workspace:
     def __post_init__(self) -> None:
         # The corrections decide which assets there are, so every reader of the recipe needs them.
         object.__setattr__(self, "recipe", with_corrections(self.recipe, hash_applied_corrections(self.home)))
+
+    def find_layers(self) -> Layers | None:
+        """Return the stored layers from which the home's recipe was merged, or None if it has none."""
+        known = read_layers(self.home)
+        return known.find_layers(recipe_id(self.recipe)) if known else None
 
     def stored(self, areas: Sequence[str] | None = None) -> list[StoredOutput]:
         """Return the outputs of all recipes in the home, upstream first, or only those in `areas`."""
@@ -251,18 +255,16 @@ class Workspace:
             trust([plugin for plugin in plugins if plugin.target not in foreign])
 
     def _store_recipe(self) -> None:
-        before, lay = _find_stored(self.home), storage.join(self.home, LAY)
+        before, lay = _find_stored(self.home), storage.join(self.home, LOCATION)
         then = storage.find_bytes(lay)
-        # An unchanged file is not rewritten, so that the release that wrote it can still read it.
         if (
             before is None
-            or before.recipe.model_dump_json() != self.recipe.model_dump_json()
+            # The JSON texts are compared, because the order of the stages matters.
+            or json.dumps(dump_recipe(before.recipe)) != json.dumps(dump_recipe(self.recipe))
             or self._has_edited_plugins()
-            or _unset_gpu_keys_differ(self.home, before.recipe, self.recipe)
+            or then not in (None, self.home.encode())
         ):
             replace_current(self.home, self.recipe)
-        elif then not in (None, self.home.encode()):
-            update_paths(self.home, self.recipe)
         if then != self.home.encode():
             storage.publish_bytes(lay, self.home.encode())
 
@@ -299,9 +301,19 @@ def take_turn_to_open(folder: str) -> AbstractContextManager[int]:
     return in_turn(Path(folder, "opening"))
 
 
+def open_home(home: str | None = None) -> str:
+    """Return the absolute location of a home, after bringing it to the current format.
+
+    Raises:
+        UserError: the location is invalid, or the home has a newer format or cannot be migrated.
+    """
+    migrate_home(place := resolve_home(home))
+    return place
+
+
 def was_begun(home: str | None) -> bool:
     """Return whether anything was ever run in a home, which is the case if it has a stored recipe."""
-    return storage.exists(storage.join(resolve_home(home), CURRENT))
+    return storage.exists(storage.join(open_home(home), CURRENT))
 
 
 def resume(home: str | None) -> Workspace:
@@ -315,7 +327,7 @@ def resume(home: str | None) -> Workspace:
         fix = f"Run: nextscale demo --home {shlex.quote(place)}"
         raise UserError("nothing has been run in this home yet", place, fix)
     workspace = _open_stored(place)
-    if storage.find_bytes(storage.join(place, LAY)) not in (None, place.encode()):
+    if storage.find_bytes(storage.join(place, LOCATION)) not in (None, place.encode()):
         with suppress(UserError):  # The home may be read-only.
             # Store the updated paths now: the home may move again, this time without the files next to it.
             workspace._store_recipe()
@@ -324,7 +336,7 @@ def resume(home: str | None) -> Workspace:
 
 def _open_stored(home: str) -> Workspace:
     try:
-        recipe = read_recipe(_local_recipe(home))
+        recipe = load_yaml_model(Recipe, _local_recipe(home), context=AT_BASELINE.context)
     except UserError:
         require_not_newer(storage.join(home, CURRENT))
         raise
@@ -333,7 +345,7 @@ def _open_stored(home: str) -> Workspace:
 
 def relocate_paths(recipe: Recipe, home: str) -> Recipe:
     """Update the paths in a home's stored recipe, if the home has moved since that file was written."""
-    then = storage.find_bytes(storage.join(home, LAY)) or home.encode()
+    then = storage.find_bytes(storage.join(home, LOCATION)) or home.encode()
     moved = follow_move(recipe, then.decode(), home)
     return recipe if moved is recipe else map_plugins(moved, Plugin.refreshed)
 

@@ -33,7 +33,6 @@ def recipe_work(recipe: Recipe, rates: Rates, home: str = "", notes: list[str] |
         UserError: a source cannot be listed, or a model is unknown.
     """
     from nextscale.assets.graph import job_assets
-    from nextscale.assets.home.images.sharing import shares_images
     from nextscale.assets.partitions import SEPARATOR
     from nextscale.jobs.common.fingerprints.pins import apply_pins
     from nextscale.jobs.plan.estimate.sources import survey
@@ -42,7 +41,7 @@ def recipe_work(recipe: Recipe, rates: Rates, home: str = "", notes: list[str] |
     pinned = apply_pins(home, recipe) if home else recipe
     sources = {family: survey(pinned, family) for family in recipe.sources.given()}
     observed = _observe_assets(recipe, rates, home, sources, [] if notes is None else notes) if home else {}
-    shares = shares_images(recipe, home) if home else recipe.share_images is not False
+    shares = recipe.share_images is not False
     steps = (
         Step(
             key=asset.key,

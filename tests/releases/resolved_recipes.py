@@ -121,8 +121,6 @@ CASES = {
     "one-gpu, edits": [run("one-gpu", EDITS, gpu=True)],
     "one-node": [run("one-node", images=None, gpu=True)],
     "paper-7b": [run("paper-7b", images=None, gpu=True)],
-}
-CASES_SINCE_0_5 = {
     "unified": [run("unified")],
     "unified, many": [run("unified", MANY)],
     "unified, edits too": [run("unified", EDITED)],
@@ -199,11 +197,12 @@ def read_files(home):
 
 
 def main():
+    os.environ["ONEDNN_MAX_CPU_ISA"] = "AVX512_CORE"  # As in the tests, a fit must not choose bf16.
     found = {}
     with TemporaryDirectory() as temporary:
         os.chdir(folder := Path(temporary).resolve())
         write_images(folder)
-        for number, (name, (*earlier, last)) in enumerate((CASES | CASES_SINCE_0_5).items()):
+        for number, (name, (*earlier, last)) in enumerate(CASES.items()):
             home = folder / f"home-{number}"
             for command in earlier:
                 execute(command, home)

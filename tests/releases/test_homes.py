@@ -24,12 +24,13 @@ from tests.releases.old_homes import (
     FITTED,
     FORGOTTEN_PHOTO,
     HUB_NAME,
+    NEXTFLOW_COMMAND,
     PASSES,
     PHOTOS,
     PROMPT,
-    RECIPE,
     RELEASES,
     SHARED,
+    TRIAL,
     TUNED,
     UNIFIED_COMMAND,
     WEB,
@@ -56,7 +57,6 @@ from nextscale.pipelines.workspace.recipes.drafting import begin, draft
 
 LAST = ["training/pretrain", "evaluation/pretrain/fixed_prompts"]
 NOBODY = 65534
-MADE_IN = "/var/tmp/project"
 
 KEPT_IMAGES = dict.fromkeys(RELEASES[:3], 23) | dict.fromkeys(RELEASES[3:], 15)
 """Of the 24 images in each home, one is too small, and from 0.3.0 on the eight squares are `solid`."""
@@ -65,7 +65,7 @@ WITH_ALL_HOMES = RELEASES[:7]
 """The releases whose archives have a home for every format. A later archive has only the new formats."""
 
 UNRECORDED = ("0.1.0", "0.1.1")
-"""The releases that kept no record of recipes: their homes are migrated."""
+"""The releases that kept no record of their outputs' origins."""
 
 
 @pytest.fixture
@@ -74,7 +74,7 @@ def open_project(tmp_path, tmp_path_factory, monkeypatch, capfd, ray_session):
 
 
 def mark_middle_releases(releases):
-    """Mark the releases between the first and the last as `chaos`, unless their homes are migrated."""
+    """Mark the releases between the first and the last as `chaos`, unless they recorded no origins."""
     always = (releases[0], releases[-1], *UNRECORDED)
     return [one if one in always else pytest.param(one, marks=pytest.mark.chaos) for one in releases]
 
@@ -105,11 +105,17 @@ def raise_version(monkeypatch, module, **fields):
 @pytest.mark.parametrize("old", RELEASES, indirect=True)
 @pytest.mark.core
 def test_a_finished_home_opens_and_no_stored_file_changes(old):
-    theirs = (old.home / "recipes/current.yaml").read_text()
-    stored, outputs, kept = old.files(), old.status(), KEPT_IMAGES[old.release]
+    stored = {path: one for path, one in old.files().items() if old.home / "recipes" not in path.parents}
+    outputs, kept = old.status(), KEPT_IMAGES[old.release]
     outdated = {key for key, one in outputs.items() if one["state"] == "outdated"}
     corrected = {"t2i/scored", "t2i/filtered", "t2i/topics", "edit/mixed", "text/filtered"}
-    by_release = {"0.1.0": set(outputs), "0.5.0": {"t2i/scored"}, "0.6.0": set(), "0.7.0": set()}
+    by_release = {
+        "0.1.0": set(outputs),
+        "0.5.0": {"t2i/scored"},
+        "0.6.0": set(),
+        "0.7.0": set(),
+        "0.8.0": set(),
+    }
     assert outdated == by_release.get(old.release, corrected)
     assert {one["state"] for one in outputs.values()} <= {"outdated", "fresh"}
     (model,) = old.models("pretrain")
@@ -325,7 +331,7 @@ def test_a_home_of_pages_keeps_its_corrections_its_takedown_and_its_continued_mo
     assert CORRECTED_TEXT in texts["1.md#piece=1"]
 
 
-@pytest.mark.parametrize("release", RELEASES[7:])
+@pytest.mark.parametrize("release", ["0.7.0"])
 @pytest.mark.core
 def test_a_home_keeps_its_shared_images_its_sharded_checkpoint_and_its_current_model(open_project, release):
     old, home = open_project(release), SHARED[0]
@@ -351,6 +357,43 @@ def test_a_home_keeps_its_shared_images_its_sharded_checkpoint_and_its_current_m
     old("generate", "rose", "--model=shared-exported", "-o", "exported.png")
     old("continue", "--steps=1", home)
     assert "continuing from step" in old.said
+
+
+@pytest.mark.core
+def test_a_home_of_nextflow_keeps_its_trial_its_answers_its_takedown_and_its_queue(open_project):
+    """The VLM's server is gone, so any query would fail."""
+    old, home = open_project("0.8.0"), "--home=nextflow-home"
+    assert {one["state"] for one in old.json("status", home)["assets"]} == {"fresh"}
+    trial = [home, "--experiment", "--select=training/sft", f"--set={TRIAL}"]
+    for command in (json.loads(Path(NEXTFLOW_COMMAND).read_text()), [home], trial):
+        assert [one["asset"] for one in old.json("run", *command)["assets"] if not one["reused"]] == []
+    models = {one["name"]: one for one in old.json("models", home)["models"] if one["name"]}
+    assert [(one["current"], one["trial"]) for one in map(models.get, ("first", "trial"))] == [
+        (True, False),
+        (False, True),
+    ]
+    assert all(Path(one["recipe_file"]).exists() for one in models.values())
+    for name in models:
+        old("generate", "roses", f"--model={name}", "-o", "now.png", home)
+        assert pixels("now.png") == pixels(f"{name}.png")
+    assert "rejected forgotten" in old("trace", "2.mp4", home)
+    assert "training/sft" in old("trace", "roses/2.png", home)
+    project = nextscale.Project(home="nextflow-home")
+    assert CORRECTED_TEXT in project.catalogue("t2i/corrected", ["text"])["text"].to_pylist()
+
+    train, evaluate = LaunchQueue(project.home, start=None, is_busy=None).read()
+    assert prepare_command(project.home, evaluate)[-1] == "--evaluate"
+    command = prepare_command(project.home, train)
+    assert not any(one.startswith("--recipe") for one in command)
+    assert [one["asset"] for one in old.json(*command, home)["assets"] if not one["reused"]] == [
+        "training/sft"
+    ]
+
+    captions = project.catalogue("t2i/captioned", ["sample_id", "source", "caption"])
+    assert any("petals" in (one or "") for one in captions["caption"].to_pylist())
+    shutil.rmtree("nextflow-home/curated/t2i/captioned")
+    project.run("t2i/captioned")
+    assert project.catalogue("t2i/captioned", ["sample_id", "source", "caption"]) == captions
 
 
 def list_stored_photos():
@@ -589,7 +632,8 @@ def test_begun_questions_to_a_model_continue_after_a_raised_version(open_project
 
 def test_dagster_materializes_outputs_of_the_first_release_without_making_them(open_project):
     old = open_project("0.1.0")
-    workspace, stored = resume(None), old.files()
+    workspace = resume(None)
+    stored = old.files()
     with workspace.open_instance() as instance:
         for keys, drop in [(["t2i/deduplicated", "t2i/captioned"], "t2i-0000"), (["packs/pretrain"], None)]:
             assets = build_assets(workspace.project())
@@ -637,13 +681,6 @@ def test_forgetting_in_a_home_of_the_first_release_trains_again(open_project):
     assert old.run("--select", "training/alignment") == ["training/alignment"]
 
 
-def test_a_damaged_list_of_rebuilt_assets_is_named(open_project):
-    old = open_project("0.1.0")
-    (old.home / "recipes/0.1.0-rebuilt.json").write_text('{"assets": [')
-    with pytest.raises(UserError, match=r"0\.1\.0-rebuilt\.json: the list of rebuilt assets is damaged"):
-        old("status")
-
-
 def test_relative_weights_of_the_first_release_are_found_from_any_folder(open_project, monkeypatch):
     old = open_project("0.1.0")
     monkeypatch.chdir("images")
@@ -670,63 +707,6 @@ def test_a_shipped_recipe_means_what_it_meant_in_a_home_of_the_first_release(tmp
     assert draft(str(tmp_path / "new"), "folder").recipe.sources.t2i.shard_records == 64
 
 
-@pytest.mark.parametrize("old", UNRECORDED, indirect=True)
-def test_a_migration_that_is_killed_anywhere_ends_the_same(old, monkeypatch):
-    def migrate():
-        begin(None, "recipe.yaml", ["stages.pretrain.steps=20"]).remember_outputs()
-        return old.files()
-
-    shutil.copytree(old.home / "recipes", "before")
-    stored, wanted = old.files(), migrate()
-    assert set(stored.values()) - set(wanted.values()) <= {stored.get(old.home / "recipes/home")}
-    publish, allowed = storage.publish_bytes, []
-
-    def until_killed(uri, data):
-        if not allowed:
-            raise KeyboardInterrupt
-        allowed.pop()
-        return publish(uri, data)
-
-    written = len(wanted.items() - stored.items())
-    for writes in (1, *range(written - 6, written - 2)):
-        shutil.rmtree(old.home / "recipes")
-        shutil.copytree("before", old.home / "recipes")
-        allowed[:] = range(writes)
-        with monkeypatch.context() as patch, pytest.raises(KeyboardInterrupt):  # noqa: PT012
-            patch.setattr(storage, "publish_bytes", until_killed)
-            migrate()
-        assert migrate() == wanted, writes
-
-
-@pytest.mark.parametrize(
-    "newer", ["format: 4\n", "# Stored by nextscale 9.0.0\nformat: 2\nz_loss: 0.0\n"], ids=["format", "key"]
-)
-def test_a_home_of_a_newer_release_is_refused_and_left_alone(open_project, newer):
-    old = open_project("0.1.1")
-    current = old.home / "recipes/current.yaml"
-    current.write_text(newer + current.read_text())
-    stored = old.files()
-    for command in (["status"], ["models"], ["generate", PROMPT], ["run"], ["run", *RECIPE]):
-        with pytest.raises(UserError, match=r"current\.yaml: .*Upgrade nextscale$"):
-            old(*command)
-    assert old.files() == stored
-
-
-@pytest.mark.parametrize("old", UNRECORDED, indirect=True)
-def test_a_home_that_two_releases_use_in_turn_loses_nothing(old):
-    current = old.home / "recipes/current.yaml"
-    theirs = current.read_bytes()
-    assert old.run("--set", "stages.pretrain.steps=10", "--select", LAST[0]) == LAST[:1]
-    current.write_bytes(theirs)  # as their `run --recipe` does
-    (old.home / "recipes/home").write_text(f"{MADE_IN}/home")
-    assert [(one["step"], one["state"] == "stale") for one in old.models("pretrain")] == [
-        (12, False),
-        (10, True),
-    ]
-    assert draws_as_then(old)
-    assert old.run() == []
-
-
 @contextmanager
 def read_only(home):
     paths = [home, *home.rglob("*")]
@@ -745,20 +725,25 @@ def read_only(home):
 
 
 @pytest.mark.parametrize("release", mark_middle_releases(RELEASES))
-def test_a_read_only_home_opens(open_project, release):
+def test_a_read_only_home_opens(open_project, caplog, release):
     with TemporaryDirectory() as folder:  # which, unlike `tmp_path`, others can reach
         old = open_project(release, Path(folder))
         model = old.models("pretrain")[0]["model"]  # imports what another user may not be able to read
         old("trace", "04.png")
-        stored, outputs = old.files(), old.status()
+        outputs = old.status()
+        shutil.rmtree(old.home)
+        stored = open_project(release, Path(folder)).files()
         os.chmod(folder, 0o777)
         with read_only(old.home):
             assert old.status() == outputs
+            assert "in memory, because it is read-only" in caplog.text
             assert "training/pretrain" in old("trace", "04.png")
             assert find_model(model).trained.transformer == outputs[LAST[0]]["folder"]
             with pytest.raises(UserError, match="the home is read-only"):
                 old("run")
         assert old.files() == stored
+        assert old.status() == outputs  # The home is now writable, and is migrated for good.
+        assert (old.home / "home.json").exists()
 
 
 def test_a_comparison_says_that_an_old_model_has_nothing_held_out(open_project):

@@ -329,7 +329,8 @@ def test_a_folder_that_the_current_readers_have_listed_notices_a_new_sidecar(tmp
     assert listed() != before
 
 
-def test_misread_outputs_are_outdated_until_they_are_rebuilt(ray_session, tmp_path, monkeypatch):
+@pytest.mark.parametrize("is_job_older", [True, False])
+def test_misread_outputs_stay_until_they_are_rebuilt(ray_session, tmp_path, monkeypatch, is_job_older):
     add_images(tmp_path / "inbox", 0)
     images = {"control/a.png": encode_image(1), "target/a.png": encode_image(2)}
     images |= {"control/b.png": encode_image(3), "target/b.png": encode_image(4)}
@@ -344,14 +345,15 @@ def test_misread_outputs_are_outdated_until_they_are_rebuilt(ray_session, tmp_pa
 
     with monkeypatch.context() as patch:
         as_older_reader(patch, ("a.json",))
-        patch.setattr(edit, "add_correction", lambda fields, *_: fields)
+        if is_job_older:
+            patch.setattr(edit, "add_correction", lambda fields, *_: fields)
         assert build() == {"edit/scored": 2, "edit/size_matched": 1}
     strip_to_old_home(tmp_path / "home")
     assert build() == {}
     workspace = Workspace(project.home, project.recipe)
     (scored,) = (one for one in workspace.statuses() if one.asset == "edit/scored")
-    assert scored.state == "outdated"
-    assert "instructions in sidecars" in scored.why
+    assert scored.state == ("outdated" if is_job_older else "fresh")
+    assert not is_job_older or "instructions in sidecars" in scored.why
 
     assert build("edit/scored", rebuild="edit/scored") == {"edit/scored": 2}
     (place,) = (one for one in workspace.places() if one.asset.key == "edit/size_matched")

@@ -1,35 +1,24 @@
 """Recipes of every format load and mean what they meant."""
 
 import re
-import subprocess
 import sys
-import warnings
 from pathlib import Path
 
 import pytest
 import yaml
-from tests.forked_workers import warm_python
 
-from nextscale.infra.config.yaml_model import load_yaml_model
+import nextscale
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.models.settings import Model
-from nextscale.jobs.common.recipe import Recipe, read_recipe
-from nextscale.jobs.pack.settings import Packing
-from nextscale.jobs.train.settings import Stage
-from nextscale.model.tokenizer.config import TokenizerConfig
-from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.pipelines.project import load_recipe
+from nextscale.pipelines.workspace.recipes.drafting import draft
 
 OLD = Path(__file__).with_name("recipes-0.1.0")
 UNSTATED = OLD / "everything.yaml"
-"""Valid in both releases that wrote no `format`."""
+"""A recipe that is valid in every format, and states none."""
 EXAMPLES = re.split(r"^--- .*\n", (OLD / "examples.yaml").read_text(), flags=re.MULTILINE)[1:]
 
 pytestmark = pytest.mark.filterwarnings("error")
-
-
-@pytest.fixture
-def old_spellings():
-    warnings.simplefilter("ignore", DeprecationWarning)
 
 
 def written(folder, text):
@@ -43,10 +32,11 @@ def edited(folder, old, new):
 
 
 def meanings(recipe):
-    """The settings whose defaults differ between formats 1 and 2."""
+    """The settings whose defaults differ between the formats."""
     stage = recipe.stages["pretrain_256"]
     return (
-        recipe.format,
+        recipe.inference.fast_kernels,
+        recipe.curation.subject.pairs_per_picture,
         recipe.model.context_mode,
         recipe.device,
         recipe.curation.t2i.across_drops,
@@ -55,8 +45,9 @@ def meanings(recipe):
     )
 
 
-FIRST = (1, "shifted", "cpu", False, 0, True)
-SECOND = (2, "native", "auto", True, 0.02, False)
+FIRST = (None, 3, "shifted", "cpu", False, 0, True)
+SECOND = (None, 3, "native", "auto", True, 0.02, False)
+CURRENT = (True, 5, *SECOND[2:])
 
 
 def is_within(part, whole):
@@ -78,110 +69,47 @@ def merged(base, example):
     return base | {key: merged(base.get(key), value) for key, value in example.items()}
 
 
-def test_the_format_decides_the_defaults():
-    assert meanings(read_recipe(str(UNSTATED), ["format=1"])) == FIRST
-    assert meanings(read_recipe(str(UNSTATED), ["format=2"])) == SECOND
+@pytest.mark.parametrize(("number", "expected"), [(1, FIRST), (2, SECOND), (3, CURRENT), (None, CURRENT)])
+def test_the_format_decides_the_defaults_in_dagster_and_in_a_command(tmp_path, number, expected):
+    path = edited(tmp_path, "name:", f"format: {number}\nname:" if number else "name:")
+    for recipe in (load_recipe(path), draft(str(tmp_path / "home"), path).recipe):
+        assert (recipe.format, meanings(recipe)) == (3, expected)
+        assert Recipe.model_validate(recipe.model_dump()) == recipe
+
+
+def test_the_origin_of_a_formats_default_is_shown(tmp_path):
+    project = nextscale.Project(edited(tmp_path, "name:", "format: 1\nname:"), home=tmp_path / "home")
+    (value,) = project.recipe("model.context_mode")
+    assert (value["value"], value["layer"], value["origin"][:15]) == ("shifted", "default", "earlier default")
 
 
 def test_what_a_recipe_says_wins_over_its_format():
-    recipe = read_recipe(
+    recipe = load_recipe(
         str(UNSTATED), ["format=1", "stages.pretrain_256.packing.held_out=0.1", "device=cuda"]
     )
-    assert meanings(recipe) == (1, "shifted", "cuda", False, 0.1, True)
+    assert meanings(recipe) == (None, 3, "shifted", "cuda", False, 0.1, True)
     assert recipe.stages["pretrain_512"].packing.held_out == 0, "although an anchor shares the group"
 
 
-@pytest.mark.usefixtures("old_spellings")
-@pytest.mark.parametrize("name", ["demo", "folder", "everything"])
-def test_every_key_has_the_value_that_the_first_release_gave_it(name):
-    short = UNSTATED if name == "everything" else SHIPPED / "format-1" / f"{name}.yaml"
-    recipe = read_recipe(str(short), assumed_format=1)
-    stored = OLD / f"{name}-stored.yaml"
-    assert read_recipe(str(stored), assumed_format=2) == recipe
-    then = yaml.safe_load(stored.read_text().replace("preset: demo", "preset: scenes-128"))
-    assert is_within(then, recipe.model_dump(mode="json"))
-    assert not is_within(then, read_recipe(str(short), ["format=2"]).model_dump(mode="json"))
+def test_every_key_has_the_value_that_the_first_release_gave_it():
+    then = yaml.safe_load((OLD / "everything-stored.yaml").read_text())
+    for number in (1, 2):
+        values = load_recipe(str(UNSTATED), [f"format={number}"]).model_dump(mode="json")
+        assert is_within(then, values) == (number == 1)
 
 
 @pytest.mark.parametrize("example", EXAMPLES, ids=range(len(EXAMPLES)))
 def test_the_examples_of_the_first_release_load(example, tmp_path):
     values = yaml.safe_load(example)
     text = yaml.safe_dump(merged(yaml.safe_load(UNSTATED.read_text()), values), sort_keys=False)
-    assert is_within(values, read_recipe(written(tmp_path, text), assumed_format=1).model_dump(mode="json"))
+    assert is_within(values, load_recipe(written(tmp_path, text), ["format=1"]).model_dump(mode="json"))
 
 
-@pytest.mark.parametrize("number", [1, 2])
-def test_a_stored_recipe_loads_as_the_same_one(number, tmp_path):
-    later = ["sources.t2i.parts.drawn.generator=2", "stages.pretrain_256.decay_embeddings=false"]
-    recipe = read_recipe(str(UNSTATED), later, assumed_format=number)
-    stored = written(tmp_path, yaml.safe_dump(recipe.model_dump(mode="json"), sort_keys=False))
-    assert read_recipe(stored, assumed_format=3 - number) == recipe
-    assert Recipe.model_validate(recipe.model_dump()) == recipe
-
-
-def test_shipped_recipes_state_their_format():
-    stated = {path: yaml.safe_load(path.read_text()).get("format") for path in SHIPPED.rglob("*.yaml")}
-    earlier = {"format-1": 1, "format-2": 2, "0.1.1": 2}
-    assert stated == {path: earlier.get(path.parent.name, 3) for path in stated}
-
-
-def test_a_recipe_that_shows_no_format_has_the_second_and_is_warned_about_once():
-    with pytest.warns(UserWarning, match="everything.yaml: .*`format: 1`.*`format: 2`") as caught:
-        # A name that YAML reads as a list makes the loader validate twice.
-        recipe = load_yaml_model(Recipe, str(UNSTATED), ["name=[draft]"])
-    assert meanings(recipe) == SECOND
-    assert [warning.filename for warning in caught] == [__file__]
-
-
-@pytest.mark.parametrize(
-    ("old", "new"),
-    [
-        ("name:", "benchmarks: {}\nname:"),
-        ("count: 10", "count: 10, hold_out: false"),
-        ("    steps: 1\n", "    epochs: 1\n"),
-        ("pixel: {", "pixel: {start_from: null, "),
-        ("preset: tiny, level", "preset: scenes, level"),
-        ('level: "256", face', 'level: ["256"], face'),
-        ("evaluation: {", "evaluation: {prompts: 12, "),
-        ("kind: omnicorpus, ", ""),
-    ],
-)
-def test_what_only_the_second_release_knew_shows_its_format(old, new, tmp_path):
-    assert meanings(read_recipe(edited(tmp_path, old, new), assumed_format=1)) == SECOND
-
-
-@pytest.mark.usefixtures("old_spellings")
-@pytest.mark.parametrize("preset", ["tiny", "demo"])
-def test_a_recipe_that_the_second_release_stored_has_its_format(preset):
-    values = read_recipe(str(UNSTATED), assumed_format=2).model_dump(mode="json", exclude={"format"})
-    values["tokenizer"]["preset"] = preset
-    assert meanings(Recipe.model_validate(values)) == SECOND
-
-
-def test_an_override_does_not_change_what_the_other_keys_mean():
-    new_key = ["stages.pretrain_256.threads=4"]
-    assert meanings(load_yaml_model(Recipe, str(OLD / "folder-stored.yaml"), new_key)) == FIRST
-    assert meanings(read_recipe(str(UNSTATED), new_key, assumed_format=1)) == FIRST
-    assert meanings(read_recipe(str(UNSTATED), new_key)) == SECOND
-
-
-def test_the_preset_demo_shows_the_first_format_and_names_its_successor(tmp_path):
-    with pytest.deprecated_call(match="tokenizer.preset: 'demo' is now called 'scenes-128'"):
-        recipe = read_recipe(edited(tmp_path, "preset: tiny, level", "preset: demo, level"), assumed_format=2)
-    assert meanings(recipe) == FIRST
-    with pytest.deprecated_call(match="scenes-128"):
-        overridden = read_recipe(str(SHIPPED / "folder.yaml"), ["tokenizer.preset=demo"])
-    assert (overridden.format, overridden.tokenizer.preset) == (3, recipe.tokenizer.preset)
-    config = TokenizerConfig.preset(recipe.tokenizer.preset)
-    assert (config.codebook_size, config.stride) == (128, 8)
-
-
-def test_sections_that_a_program_built_get_the_defaults_of_the_format():
-    values = yaml.safe_load(UNSTATED.read_text())
-    stage = Stage(level="256", steps=1, learning_rate=1, packing=Packing(max_tokens=64))
-    values |= {"model": Model(preset="tiny"), "stages": dict.fromkeys(values["stages"], stage)}
-    assert meanings(Recipe(format=1, **values)) == FIRST
-    assert meanings(Recipe(format=2, **values)) == SECOND, "the sections themselves are unchanged"
+@pytest.mark.parametrize(("number", "expected"), [(2, {"edit"}), (3, {"t2i", "edit"})])
+def test_only_the_current_format_keeps_the_other_entries_of_a_default(tmp_path, number, expected):
+    path = written(tmp_path, f"format: {number}\n" + re.sub(r" +mixture:.*\n", "", UNSTATED.read_text()))
+    recipe = draft(str(tmp_path / "home"), path, ["stages.pretrain_512.mixture.edit=1"]).recipe
+    assert recipe.stages["pretrain_512"].mixture.keys() == expected
 
 
 @pytest.mark.parametrize(
@@ -194,20 +122,17 @@ def test_sections_that_a_program_built_get_the_defaults_of_the_format():
             "stages.pretrain_256.packing.repeats",
             {"edit": 2},
         ),
-        (
-            "stages.rl={level: '256', steps: 7, learning_rate: 1, packing: {max_tokens: 64}}",
-            "stages.rl.steps",
-            7,
-        ),
+        ("tokenizer.preset=demo", "tokenizer.preset", "scenes-128"),
     ],
 )
 def test_what_only_the_first_format_allows(override, path, value):
-    found = read_recipe(str(UNSTATED), [override], assumed_format=1).model_dump()
+    found = load_recipe(str(UNSTATED), ["format=1", override]).model_dump()
     for key in path.split("."):
         found = found[key]
     assert found == value
-    with pytest.raises(UserError):
-        read_recipe(str(UNSTATED), [override], assumed_format=2)
+    if path != "tokenizer.preset":  # A preset is looked up only when the tokenizer is built.
+        with pytest.raises(UserError):
+            load_recipe(str(UNSTATED), ["format=2", override])
 
 
 @pytest.mark.parametrize(
@@ -229,14 +154,4 @@ def test_what_only_the_first_format_allows(override, path, value):
 )
 def test_errors_name_the_line_that_was_typed(old, new, message, tmp_path):
     with pytest.raises(UserError, match=message):
-        read_recipe(edited(tmp_path, old, new), assumed_format=1)
-
-
-def test_the_command_line_prints_a_warning_as_one_line(tmp_path):
-    command = [warm_python(), "-c", "from nextscale.pipelines.cli.main import main; main()"]
-    # With a file as its home, it ends right after reading the recipe.
-    arguments = ["run", "--recipe", str(UNSTATED), "--home", written(tmp_path, "")]
-    done = subprocess.run([*command, *arguments], capture_output=True, text=True, check=False)
-    warning, error = done.stderr.splitlines()
-    assert warning.startswith(f"warning: {UNSTATED}: the recipe states no format")
-    assert error.startswith("error: ")
+        load_recipe(edited(tmp_path, old, new), [] if "format" in new else ["format=1"])

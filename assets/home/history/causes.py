@@ -6,9 +6,9 @@ import json
 from collections.abc import Iterator
 from typing import Any
 
-from nextscale.assets.compat.legacy_causes import STAND_IN_CAUSE, UNRECORDED_CAUSE, describe_legacy_code
-from nextscale.assets.compat.legacy_outputs import is_legacy_version, is_stand_in
+from nextscale.assets.home import adopted_outputs
 from nextscale.assets.home.history.origins import Origin, content_hash_at, find_origin, origin_of
+from nextscale.assets.home.history.repeats import find_replacement
 from nextscale.assets.home.locate import Locator, NotReadyError, Place, raw_family
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
@@ -20,7 +20,11 @@ _DEFAULT = object()
 
 def why_outdated(place: Place) -> str:
     """Return a message that names the older code that built an output, and the fixes made since."""
-    return STAND_IN_CAUSE if is_stand_in(place) else _describe_older_code(place.asset, place.version)
+    return (
+        f"nextscale {place.version} had no such stage"
+        if place.is_borrowed
+        else _describe_older_code(place.asset, place.version)
+    )
 
 
 def why_stale(locator: Locator, asset: JobAsset, partition: str | None, earlier: str | None) -> str:
@@ -32,6 +36,8 @@ def why_stale(locator: Locator, asset: JobAsset, partition: str | None, earlier:
     project = locator.project
     then = find_origin(project, earlier) if earlier else None
     causes = list(_changes(then.settings, asset.compared_settings(project.recipe, partition))) if then else []
+    if then and (replacement := find_replacement(project.home, then)):
+        causes.insert(0, f"a default was unsafe: {replacement.reason}")
     older = (
         [_describe_older_code(asset, then.version)]
         if then and then.version != asset.version and not causes
@@ -45,7 +51,7 @@ def why_stale(locator: Locator, asset: JobAsset, partition: str | None, earlier:
         if place.folder == earlier:
             return "its folder was removed"
         if then is None:
-            return UNRECORDED_CAUSE
+            return "made with other settings or inputs, which were not recorded"
         causes += _changed_inputs(project, then, origin_of(place, project.recipe, project.home))
     causes += older
     more = [f"and {len(causes) - _MAX_CAUSES} more"] if len(causes) > _MAX_CAUSES else []
@@ -53,8 +59,8 @@ def why_stale(locator: Locator, asset: JobAsset, partition: str | None, earlier:
 
 
 def _describe_older_code(asset: JobAsset, version: str) -> str:
-    if is_legacy_version(version):
-        made, corrected = describe_legacy_code(asset)
+    if version == adopted_outputs.VERSION:
+        made, corrected = f"made by nextscale {version}", list(asset.corrections.values())
     else:
         made = f"made by version {version} of its job, now {asset.version}"
         corrected = [text for since, text in asset.corrections.items() if int(since) > int(version)]
@@ -86,7 +92,7 @@ def _changed_inputs(project: Project, then: Origin, now: Origin) -> Iterator[str
             yield f"input {key} was {'removed' if before else 'added'}"
         elif len(before) != len(after):
             yield f"input {key} has {len(after)} partitions, not {len(before)}"
-        elif raw_family(key) and is_legacy_version(then.version):
+        elif raw_family(key) and then.version == adopted_outputs.VERSION:
             # The listing's format has changed, so its hash cannot show whether the files have.
             yield f"{key} was listed again"
         elif before != after:

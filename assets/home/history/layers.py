@@ -14,19 +14,18 @@ from typing import Self
 from pydantic import BaseModel, Field, JsonValue, field_validator
 
 from nextscale.assets.home.history.fit import Fit
+from nextscale.assets.home.history.recipes import CURRENT, recipe_bytes
+from nextscale.assets.home.home_file import mark_home
 from nextscale.infra.config.section import is_none
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.formats import require_json_format
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.fit_section import RecipeChoice
 from nextscale.jobs.common.recipe.merge import Setting, drop_replaced
 
 FILE = "recipes/layers.json"
-FORMAT = 1
-CHOICE_FORMAT = 2
-"""The format of a file that has a `Choice`."""
-INCLUDE_FORMAT = 3
-"""The format of a file in which a recipe includes another."""
+FORMAT = 3
 _MAX_BYTES = 64_000_000
 
 
@@ -35,12 +34,15 @@ class RecipeFile(BaseModel, frozen=True, extra="forbid"):
 
     path: str
     text: str
-    assumed_format: int | None = None
-    """The recipe format to use if the text states none."""
     kept: list[Setting] = []
     """The values in which the home's recipe has differed from this text since before an upgrade."""
     included: dict[str, str] = Field(default={}, exclude_if=not_)
     """The text of each shipped recipe that this recipe includes, by name."""
+
+    @property
+    def is_frozen(self) -> bool:
+        """Whether the text is a complete recipe as a home stores it, which has no `fit` section."""
+        return self.path.endswith(f"/{CURRENT}")
 
 
 class Recommendations(BaseModel, frozen=True, extra="forbid"):
@@ -65,7 +67,7 @@ class Choice(BaseModel, frozen=True, extra="forbid"):
 
 
 class Layers(BaseModel, frozen=True, extra="forbid"):
-    """The layers of one recipe above the format's defaults, from the lowest to the highest."""
+    """The layers of one recipe above the defaults, from the lowest to the highest."""
 
     file: RecipeFile
     choice: Choice | None = Field(default=None, exclude_if=is_none)
@@ -79,8 +81,6 @@ class Layers(BaseModel, frozen=True, extra="forbid"):
     """The user's settings, oldest first."""
     recipe: str = ""
     """The id of the recipe that the layers gave when they were stored."""
-    is_inferred: bool = False
-    """Whether the layers were inferred for a home that had none, and still lack the user's settings."""
 
     @field_validator("settings")
     @classmethod
@@ -102,7 +102,10 @@ class HomeLayers(BaseModel, frozen=True, extra="forbid"):
     previous: Layers | None = None
     """The layers before the last change. They still apply if a kill kept the new recipe from being stored."""
     shipped: dict[str, RecipeFile] = {}
-    """The file of each shipped recipe that the home has run, as it was at first. An upgrade changes none."""
+    """The file of each shipped recipe that the home has run, as it was at first. An upgrade changes none.
+
+    The key is the recipe's name, the name of its file, or `name=NAME` if a setting has renamed it.
+    """
     fits: dict[str, Fit] = {}
     """The fit that was chosen for each `fit` section, by a hash of that section."""
     choices: dict[str, Choice] = Field(default={}, exclude_if=not_)
@@ -112,6 +115,11 @@ class HomeLayers(BaseModel, frozen=True, extra="forbid"):
         """Return the layers that belong to the home's stored recipe, given that recipe's id."""
         ids = [one.recipe if one else None for one in (self.current, self.previous)]
         return self.previous if ids[0] != recipe == ids[1] else self.current
+
+
+def freeze_recipe(home: str, recipe: Recipe) -> Layers:
+    """Return layers whose file is a complete recipe, as a home stores it."""
+    return Layers(file=RecipeFile(path=storage.join(home, CURRENT), text=recipe_bytes(recipe).decode()))
 
 
 def read_layers(home: str) -> HomeLayers | None:
@@ -126,9 +134,7 @@ def read_layers(home: str) -> HomeLayers | None:
     try:
         if len(data) > _MAX_BYTES:
             raise ValueError(f"more than {_MAX_BYTES:,} bytes")
-        stored = HomeLayers.model_validate(
-            json.loads(require_json_format(data, INCLUDE_FORMAT, "the file", uri))
-        )
+        stored = HomeLayers.model_validate(json.loads(require_json_format(data, FORMAT, "the file", uri)))
         if stored.current is None:
             raise ValueError("no layers")
         chosen = (one.choice.section for one in (stored.current, stored.previous) if one and one.choice)
@@ -147,4 +153,5 @@ def store_layers(home: str, layers: HomeLayers) -> None:
         UserError: the existing file is damaged. It is left as it is.
     """
     if read_layers(home) != layers:
+        mark_home(home)
         storage.publish_bytes(storage.join(home, FILE), json.dumps(layers.model_dump(), indent=1).encode())

@@ -10,11 +10,11 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Annotated, Any
 
-from pydantic import AfterValidator, BaseModel, Field, ValidationError
+from pydantic import BaseModel, Field, ValidationError
 
-from nextscale.assets.compat.legacy_outputs import find_legacy_output, is_stand_in
 from nextscale.assets.home.history.recipes import archive, is_archived, recipe_id
 from nextscale.assets.home.history.removed_packs import locate_original
+from nextscale.assets.home.home_file import HomePath
 from nextscale.assets.home.locate import Place, all_places
 from nextscale.assets.home.project import Project
 from nextscale.assets.partitions import Drops
@@ -27,11 +27,6 @@ from nextscale.jobs.common.recipe import Recipe
 FORMAT = 1
 
 
-def _below_home(path: str) -> str:
-    storage.join("home", path)  # This raises an error if the path leads outside the folder.
-    return path
-
-
 class Origin(BaseModel):
     """The provenance of an output: the settings, job version and inputs behind its fingerprint."""
 
@@ -42,10 +37,10 @@ class Origin(BaseModel):
     recipe: Annotated[str, Field(pattern="^[0-9a-f]{16}$")]
     """The id of the first recipe that built or used the output."""
     settings: dict[str, Any]
-    inputs: dict[str, list[Annotated[str, AfterValidator(_below_home)]]]
+    inputs: dict[str, list[HomePath]]
     """The input folders by asset key, as paths relative to the home."""
     models: dict[str, str] = {}
-    """The commit of each Hugging Face Hub model in the settings. Earlier releases did not record these."""
+    """The commit of each Hugging Face Hub model in the settings."""
     plugins: list[str] = Field(default=[], exclude_if=lambda plugins: not plugins)
     """The import path of each plug-in in the settings, with its version or the checksum of its source code.
     """
@@ -70,8 +65,6 @@ def origin_of(place: Place, recipe: Recipe, home: str) -> Origin:
 def find_origin(project: Project, folder: str) -> Origin | None:
     """Return the recorded provenance of the output in a folder, or None if there is no usable record.
 
-    An output has no record if it was already stale when nextscale began to record origins.
-
     Raises:
         NewerFormatError: a newer release wrote the record.
     """
@@ -83,8 +76,7 @@ def find_origin(project: Project, folder: str) -> Origin | None:
             return Origin.model_validate_json(data)
         except ValidationError:
             return None  # The record only serves explanations. The output can still be found without it.
-    legacy = find_legacy_output(project, folder)
-    return origin_of(*legacy, project.home) if legacy else None
+    return None
 
 
 def content_hash_at(project: Project, folder: str) -> str:
@@ -137,14 +129,12 @@ def record_current_inputs(project: Project, place: Place) -> None:
 def remember(project: Project, drops: Drops) -> None:
     """Save the provenance of a recipe's existing outputs, and then add the recipe to the home's history.
 
-    This does nothing if the recipe is already in the history. It is the only migration that a home of an
-    earlier release needs. It only adds files, each atomically, and the last file marks the migration as
-    complete.
+    This does nothing if the recipe is already in the history.
     """
     if is_archived(project.home, project.recipe):
         return
     for place in all_places(project, drops):
-        if not is_stand_in(place) and storage.is_there(place.folder):
+        if not place.is_borrowed and storage.is_there(place.folder):
             record(project, place)
     archive(project.home, project.recipe)
 

@@ -10,18 +10,24 @@ from typing import Any
 import yaml
 
 from nextscale import __version__
-from nextscale.assets.compat.legacy_recipe import LEGACY_RECIPE, is_legacy_recipe
 from nextscale.assets.home.history.moved_paths import follow_move
+from nextscale.assets.home.home_file import mark_home
 from nextscale.infra.config.safe_yaml import dump, load_stored
 from nextscale.infra.config.section import Section
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.formats import NewerFormatError, require_format
 from nextscale.infra.outputs.manifest import digest
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.formats import FORMAT
+from nextscale.jobs.common.fingerprints.baseline import AT_BASELINE, omit_baseline
+from nextscale.jobs.common.recipe import FORMAT, Recipe
 
 CURRENT = "recipes/current.yaml"
 HISTORY = "recipes/history"
+LOCATION = "recipes/home"
+"""The file that records where the home was when its recipe was written.
+
+If the home has moved since then, paths in the recipe may have moved with it.
+"""
+
 _FITTED = frozenset({"gradient_checkpointing", "zero_stage", "pictures_per_batch"})
 """The recipe keys that are chosen automatically to fit the GPUs if they are unset.
 
@@ -33,10 +39,14 @@ _FORMAT = re.compile(rb"^format: (\d{1,9})$", re.MULTILINE)
 _WRITER = re.compile(rb"# Stored by nextscale (\d+(?:\.\d+)*)")
 
 
+def dump_recipe(recipe: Recipe) -> dict[str, Any]:
+    """Return a recipe's JSON values with all keys, except the unset keys that are chosen to fit the GPUs."""
+    return recipe.model_dump(mode="json", exclude=_unset_gpu_keys(recipe))
+
+
 def recipe_bytes(recipe: Recipe) -> bytes:
-    """Serialise a recipe as YAML with all its keys, except the unset keys that are chosen to fit the GPUs."""
-    values = recipe.model_dump(mode="json", exclude=_unset_gpu_keys(recipe))
-    return f"# Stored by nextscale {__version__}\n{_as_yaml(values)}".encode()
+    """Serialise a recipe as the YAML file that a home stores."""
+    return f"# Stored by nextscale {__version__}\n{_as_yaml(dump_recipe(recipe))}".encode()
 
 
 def _unset_gpu_keys(node: Any) -> dict[str, Any]:
@@ -49,16 +59,6 @@ def _unset_gpu_keys(node: Any) -> dict[str, Any]:
     return {key: found for key, part in parts.items() if (found := key in unset or _unset_gpu_keys(part))}
 
 
-def _unset_gpu_keys_differ(home: str, stored: Recipe, recipe: Recipe) -> bool:
-    """Return whether two otherwise equal recipes leave different keys to be chosen for the GPUs.
-
-    The result is False if release 0.1.1 stored the current recipe, because its files do not record this.
-    """
-    if _unset_gpu_keys(stored) == _unset_gpu_keys(recipe):
-        return False
-    return _WRITER.match(storage.read_bytes(storage.join(home, CURRENT))) is not None
-
-
 def _as_yaml(values: Any) -> str:
     # YAML reads Unicode's own line breaks as spaces, unless they are escaped.
     readable = not _LINE_BREAKS.search(json.dumps(values, ensure_ascii=False))
@@ -68,36 +68,14 @@ def _as_yaml(values: Any) -> str:
 def replace_current(home: str, recipe: Recipe) -> None:
     """Store a recipe as the home's current recipe, and archive the previous file even if it is unreadable."""
     before = storage.find_bytes(storage.join(home, CURRENT)) or b""
-    if is_legacy_recipe(before):
-        storage.publish_bytes(storage.join(home, LEGACY_RECIPE), before)
-    elif before and not ((known := _parse_recipe(before)) and is_archived(home, known)):
+    mark_home(home)
+    if before and not ((known := parse_stored(before)) and is_archived(home, known)):
         storage.publish_bytes(archived_uri(home, hashlib.sha256(before).hexdigest()[:16]), before)
     storage.publish_bytes(storage.join(home, CURRENT), recipe_bytes(recipe))
 
 
-def update_paths(home: str, recipe: Recipe) -> None:
-    """Rewrite the home's current recipe with its new paths after the home has moved.
-
-    A file without a release header keeps its set of keys, so that the release that wrote it can still read
-    it.
-    """
-    before = storage.read_bytes(storage.join(home, CURRENT))
-    # A legacy recipe must be kept unchanged, because its paths are part of its outputs' fingerprints.
-    if _WRITER.match(before) or is_legacy_recipe(before):
-        replace_current(home, recipe)
-    else:
-        values = _with_keys_of(load_stored(before), recipe.model_dump(mode="json"))
-        storage.publish_bytes(storage.join(home, CURRENT), _as_yaml(values).encode())
-
-
-def _with_keys_of(stored: Any, values: Any) -> Any:
-    if not (isinstance(stored, dict) and isinstance(values, dict)):
-        return values
-    return {key: _with_keys_of(stored[key], value) for key, value in values.items() if key in stored}
-
-
 def require_not_newer(uri: str) -> None:
-    """Raise an error if a newer release wrote the stored recipe at `uri`. Call this when parsing has failed.
+    """Raise an error if a newer release wrote the stored recipe at `uri`.
 
     Raises:
         NewerFormatError: the file states a newer format or release.
@@ -113,8 +91,12 @@ def require_not_newer(uri: str) -> None:
 
 def recipe_id(recipe: Recipe) -> str:
     """Return the hash of 16 hex digits that identifies a recipe in the home's history."""
-    # The JSON text is hashed, and not the values, because the order of the stages matters.
-    return digest(recipe.model_dump_json(exclude={"forgotten"}))[:16]
+    values = recipe.model_dump(mode="json", exclude={"forgotten"})
+    # Sections are kept, and the JSON text is hashed, because the order of stages and topics matters.
+    values = omit_baseline(
+        recipe, values, lambda section, name: isinstance(getattr(section, name), Section | dict)
+    )
+    return digest(json.dumps(values))[:16]
 
 
 def is_archived(home: str, recipe: Recipe) -> bool:
@@ -122,12 +104,13 @@ def is_archived(home: str, recipe: Recipe) -> bool:
     return storage.exists(archived_uri(home, recipe_id(recipe)))
 
 
-def archive(home: str, recipe: Recipe) -> None:
-    """Add a recipe to the home's history.
+def archive(home: str, recipe: Recipe, name: str | None = None) -> None:
+    """Add a recipe to the home's history, under its own id unless `name` gives another.
 
     The home's location is saved first, so that the recipe's paths can be updated if the home moves.
     """
-    uri = archived_uri(home, recipe_id(recipe))
+    uri = archived_uri(home, name or recipe_id(recipe))
+    mark_home(home)
     storage.publish_bytes(f"{uri}.home", home.encode())
     storage.publish_bytes(uri, recipe_bytes(recipe))
 
@@ -146,16 +129,17 @@ def read_archived(home: str, name: str) -> Recipe | None:
         NewerFormatError: a newer release stored the recipe.
     """
     uri = archived_uri(home, name)
-    recipe = _parse_recipe(storage.find_bytes(uri) or b"")
+    recipe = parse_stored(storage.find_bytes(uri) or b"")
     if recipe is None:
         require_not_newer(uri)
         return None
     return follow_move(recipe, (storage.find_bytes(f"{uri}.home") or home.encode()).decode(), home)
 
 
-def _parse_recipe(stored: bytes) -> Recipe | None:
+def parse_stored(stored: bytes) -> Recipe | None:
+    """Parse the content of a stored recipe's file, or return None if it is not a valid recipe."""
     try:
-        return Recipe.model_validate(load_stored(stored))
+        return Recipe.model_validate(load_stored(stored), context=AT_BASELINE.context)
     except (ValueError, yaml.YAMLError):
         return None
 

@@ -2,20 +2,24 @@
 
 from __future__ import annotations
 
-from nextscale.assets.compat.legacy_outputs import is_legacy_version
-from nextscale.assets.compat.legacy_repeats import explain_legacy_repeat
+from typing import Any
+
+from nextscale.assets.graph import job_assets
+from nextscale.assets.home import adopted_outputs
 from nextscale.assets.home.history.origins import Origin, content_hash_at, find_origin, origin_of
+from nextscale.assets.home.home_file import Replacement, read_home_file
 from nextscale.assets.home.locate import Place, describe
 from nextscale.assets.home.project import Project
+from nextscale.assets.selection import select
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
-from nextscale.infra.outputs.manifest import read_manifest
+from nextscale.infra.outputs.manifest import digest
 from nextscale.jobs.ingest.sources.discover import CORRECTS
 from nextscale.jobs.ingest.sources.shards import read_shards, without_versions
 
 
 def refuse_repeat(project: Project, place: Place) -> None:
-    """Raise an error if a job would repeat a training or model queries only because the code has changed.
+    """Raise an error if a job would repeat a training or model queries only because of an upgrade.
 
     Raises:
         UserError: an output with the same settings and data exists. The message says how to force a rebuild.
@@ -28,55 +32,90 @@ def refuse_repeat(project: Project, place: Place) -> None:
     if place.folder in stored:  # The job has already begun, so let it resume.
         return
     now = origin_of(place, project.recipe, project.home)
-    for folder in stored:
-        then = find_origin(project, folder)
-        if then is None or is_legacy_version(then.version):
-            why = explain_legacy_repeat(project, asset, then, now)
+    origins = {folder: find_origin(project, folder) for folder in stored}
+    for folder, then in origins.items():
+        if then and then.version != adopted_outputs.VERSION:
+            why = _explain_upgrade(project, then, now)
         else:
-            remade = (_assets_with_newer_code(project, then, now) or set()) - {asset.key}
-            why = f"newer code rebuilt {', '.join(sorted(remade))}" if remade else ""
+            is_repeat = _repeats_adopted_output(project, place, is_unknown=not any(origins.values()))
+            why = f"with the same settings, as nextscale {adopted_outputs.VERSION} made it" * is_repeat
         if why:
             cost = "be trained" if asset.is_training else "query its model"
-            what = f"would {cost} again with the same settings, as {why}; {folder} stays usable"
+            what = f"would {cost} again {why}; {folder} stays usable"
             fix = f"To proceed, add --rebuild {asset.key}+"
             raise UserError(what, describe(asset.key, place.partition), fix)
 
 
-def _assets_with_newer_code(project: Project, then: Origin, now: Origin) -> set[str] | None:
-    """Return the keys of the assets whose job version differs between two outputs or their upstream outputs.
+def hash_compared_settings(key: str, settings: dict[str, Any]) -> str:
+    """Hash an asset's key with its fingerprinted settings."""
+    return digest([key, settings])[:16]
 
-    The result is None if the settings or the raw data differ too.
+
+def find_replacement(home: str, origin: Origin) -> Replacement | None:
+    """Return the replacement of an output's settings if they have an unsafe default, and otherwise None."""
+    return read_home_file(home).replaced.get(hash_compared_settings(origin.asset, origin.settings))
+
+
+def _repeats_adopted_output(project: Project, place: Place, is_unknown: bool) -> bool:
+    """Return whether a job has the settings of an adopted output that the user has never asked to rebuild.
+
+    Args:
+        is_unknown: whether none of the asset's stored outputs has an origin, so any could be that output.
     """
-    remade: set[str] = set()
+    if (adopted := project.adopted) is None or place.asset.key in adopted.rebuilt:
+        return False
+    upstream = select(job_assets(project.recipe), f"+{place.asset.key}")
+    return is_unknown or all(adopted.has_settings_of(one, project.recipe) for one in upstream)
+
+
+def _explain_upgrade(project: Project, then: Origin, now: Origin) -> str:
+    """Return the way in which an upgrade makes two outputs or their upstream outputs differ.
+
+    The result is "" if there is none, or if the user's settings or the raw data differ too.
+    """
+    remade, reasons, own = set[str](), set[str](), now.asset
     pairs, seen = [(then, now)], set[tuple[str, str]]()
     while pairs:
         then, now = pairs.pop()
+        if then.settings != now.settings:
+            replacement = find_replacement(project.home, then)
+            if not replacement or replacement.settings != hash_compared_settings(now.asset, now.settings):
+                return ""
+            reasons.add(replacement.reason)
         sizes = [{key: len(folders) for key, folders in one.inputs.items()} for one in (then, now)]
-        if then.settings != now.settings or sizes[0] != sizes[1]:
-            return None
-        remade |= {now.asset} if then.version != now.version else set()
+        if sizes[0] != sizes[1]:
+            return ""
+        remade |= {now.asset} - {own} if then.version != now.version else set()
         inputs = {pair for key in then.inputs for pair in zip(then.inputs[key], now.inputs[key], strict=True)}
         for pair in inputs - seen:
-            if not _is_same(project, *pair):
+            if _is_relisted(project, *pair):
+                remade.add(now.asset)
+            elif not _is_same(project, *pair):
                 before, after = (find_origin(project, storage.join(project.home, one)) for one in pair)
                 if before is None or after is None:  # Raw data has no recorded origin.
-                    return None
+                    return ""
                 pairs.append((before, after))
         seen |= inputs
-    return remade
+    if reasons:
+        return f"because a default was unsafe: {'; '.join(sorted(reasons))}"
+    return f"with the same settings, as newer code rebuilt {', '.join(sorted(remade))}" if remade else ""
+
+
+def _is_relisted(project: Project, before: str, after: str) -> bool:
+    """Return whether the output `after` is a newer reader's listing of the same files as `before`."""
+    manifest = project.find_manifest(storage.join(project.home, after)) if after.startswith("raw/") else None
+    return manifest is not None and manifest.metadata.get(CORRECTS) == before.rpartition("/")[2]
 
 
 def _is_same(project: Project, one: str, other: str) -> bool:
     """Return whether two outputs have the same content. Listings need only the same file names and sizes.
 
     Modification times are ignored, because copying a source changes them. The latest code then scores the
-    same files again. A corrected reader's listing of an unchanged folder also counts as the same listing.
+    same files again.
     """
     if one == other or content_hash_at(project, one) == content_hash_at(project, other):
         return True
     folders = [storage.join(project.home, path) for path in (one, other)]
     if not one.startswith("raw/") or not all(map(project.find_manifest, folders)):
         return False
-    if read_manifest(folders[1]).metadata.get(CORRECTS) == one.rpartition("/")[2]:
-        return True
     return without_versions(read_shards(folders[0])) == without_versions(read_shards(folders[1]))

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from nextscale.assets.compat.legacy_outputs import is_legacy_version
+from nextscale.assets.home import adopted_outputs
 from nextscale.assets.home.history.origins import Origin, content_hash_at, find_origin, origin_of
 from nextscale.assets.home.locate import Place
 from nextscale.assets.home.project import Project
@@ -31,7 +31,7 @@ def find_inherited_inputs(project: Project, place: Place) -> dict[str, list[str]
     key = f"stages.{name}.resume_from"
     fix = f"To train from step 1: nextscale run --set {key}=null"
     origin = find_origin(project, run)
-    if origin and not is_legacy_version(origin.version):
+    if origin and origin.version != adopted_outputs.VERSION:
         then, now = (
             _list_fixed(project, one) for one in (origin, origin_of(place, project.recipe, project.home))
         )

@@ -1,4 +1,4 @@
-"""This module finds all outputs in a home, including the outputs of earlier recipes and releases."""
+"""This module finds all outputs in a home, including the outputs of earlier recipes."""
 
 from __future__ import annotations
 
@@ -10,7 +10,6 @@ from fnmatch import fnmatchcase
 from functools import lru_cache, partial
 from graphlib import TopologicalSorter
 
-from nextscale.assets.compat.legacy_outputs import find_legacy_recipe, is_stand_in
 from nextscale.assets.evaluate import family_evaluation
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.corrections import with_corrections
@@ -34,7 +33,7 @@ _ALSO_READ = {
     "edit/mixed": ("edit/audited", "edit/synthetic"),
     "packing": ("tokens/*",),
 }
-"""The extra inputs that an output of another recipe, or of release 0.1.0, may have been built from.
+"""The extra inputs that an output of another recipe may have been built from.
 
 The keys are asset keys or groups. The values are used to find the inputs of outputs without recorded
 provenance.
@@ -49,7 +48,7 @@ class StoredOutput:
 
     place: Place
     recipe: Recipe | None
-    """The recipe that built the output, or None if the output was stale before origins were recorded.
+    """The recipe that built the output, or None if the output has no recorded origin.
 
     In that case, the inputs of `place` are all the outputs that it may have been built from.
     """
@@ -86,7 +85,7 @@ def stored_outputs(
         areas: the top-level folders of the home to search.
         cache: a cache that this function reads and fills.
     """
-    places = {place.folder: place for place in current if not is_stand_in(place)}
+    places = {place.folder: place for place in current if not place.is_borrowed}
     finder, cache = _Finder(project), cache or OutputCache()
     for area in (area for area in (*areas, removed_packs.AREA) if area not in cache.listings):
         cache.listings[area] = _list_outputs(project.home, area)
@@ -184,7 +183,7 @@ class _Finder:
             return StoredOutput(
                 Place(self._asset_for(key, folder), partition, folder, name, {}, project.find_manifest), None
             )
-        recipe = find_legacy_recipe(project, origin.recipe) or self._archived(origin.recipe)
+        recipe = self._archived(origin.recipe)
         recipe = recipe and with_corrections(recipe, origin.corrections)
         assets = {asset.key: asset for asset in job_assets(recipe)} if recipe else {}
         asset = assets.get(origin.asset) or self._asset_for(origin.asset, folder)

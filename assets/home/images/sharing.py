@@ -18,10 +18,6 @@ from nextscale.infra.files import storage
 from nextscale.infra.job import Sharing
 from nextscale.infra.outputs.manifest import FileEntry
 from nextscale.jobs.common.formats.tar_index import find_home
-from nextscale.jobs.common.recipe import Recipe
-
-_NEW_HOME = "recipes/shares-images"
-"""The empty file that marks a home whose first curation ran with a release that can share images."""
 
 _MAX_DROP_DISTANCE = 256
 _MAX_DOCUMENTS = 4_000_000
@@ -33,26 +29,10 @@ def writes_documents(asset: JobAsset) -> bool:
     return bool(asset.tokens) or DOCUMENTS in asset.checks
 
 
-def shares_images(recipe: Recipe, home: str) -> bool:
-    """Return whether a home's outputs refer to the images that it already stores. A new home's do."""
-    if recipe.share_images is not None:
-        return bool(recipe.share_images)
-    return storage.exists(storage.join(home, _NEW_HOME)) or _is_uncurated(home)
-
-
-def _is_uncurated(home: str) -> bool:
-    return not storage.list_folders(storage.join(home, "curated"))
-
-
 def plan_sharing(place: Place, project: Project) -> Sharing | None:
-    """Return the stored images that an output may refer to, or None if it does not share any.
-
-    Before a home's first curation job, this also marks the home as one that shares by default.
-    """
+    """Return the stored images that an output may refer to, or None if it does not share any."""
     asset, setting = place.asset, project.recipe.share_images
-    if any(key.startswith("raw/") for key in asset.inputs) and _is_uncurated(project.home):
-        storage.publish_bytes(storage.join(project.home, _NEW_HOME), b"")
-    if not (writes_documents(asset) and asset.has_images and shares_images(project.recipe, project.home)):
+    if not (writes_documents(asset) and asset.has_images and setting is not False):
         return None
     keys = (
         [asset.corrects] if asset.corrects else [key for key in asset.inputs if not key.endswith("/fetched")]

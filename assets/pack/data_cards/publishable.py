@@ -14,6 +14,7 @@ from pydantic import BaseModel
 
 from nextscale.infra.config.section import Weights
 from nextscale.infra.plugins.settings import Plugin
+from nextscale.jobs.common.fingerprints.baseline import has_baseline
 from nextscale.jobs.common.fingerprints.places import is_own_path
 from nextscale.jobs.common.vlm.settings import Asked
 from nextscale.jobs.ingest.sources.settings import Listed, OneSource, fetch_of
@@ -74,8 +75,8 @@ def _fields(section: BaseModel, exclude: Any) -> Iterator[tuple[str, str]]:
         below = exclude.get(name, ()) if isinstance(exclude, Mapping) else name in exclude or ()
         if below is True or value is None:
             continue
-        if isinstance(value, BaseModel) and field.exclude_if and field.exclude_if(value):
-            continue  # A new section at its default must not change the fingerprints of existing cards.
+        if name == "frame_filters" and has_baseline(section, name):
+            continue  # The fingerprints of stored cards lack this section.
         marks = [mark for mark in field.metadata if isinstance(mark, Weights)]
         if marks:
             is_path = marks[0].kind == "path" and not value.startswith(_HUB)

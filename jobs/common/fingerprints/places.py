@@ -18,9 +18,12 @@ from nextscale.infra.config.section import SCALAR_TYPES, Weights
 from nextscale.infra.files.checksums import checksum
 from nextscale.infra.outputs.manifest import digest
 from nextscale.infra.plugins.settings import map_plugins
-from nextscale.jobs.common.fingerprints.new_settings import without_new_defaults
-from nextscale.jobs.common.fingerprints.shipped_models import find_shipped, is_shipped_model
-from nextscale.jobs.compat.earlier_cards import ignore_card_edits
+from nextscale.jobs.common.fingerprints.baseline import omit_baseline
+from nextscale.jobs.common.fingerprints.shipped_models import (
+    find_shipped,
+    ignore_card_edits,
+    is_shipped_model,
+)
 from nextscale.jobs.ingest.sources.settings import Listed
 
 T = TypeVar("T")
@@ -73,8 +76,8 @@ def _find_weights_fields(section: type[BaseModel]) -> dict[str, Weights]:
 def as_compared(settings: BaseModel, exclude: dict[str, Any] | None = None) -> dict[str, Any]:
     """Convert settings to the JSON values that are fingerprinted, with local paths replaced by checksums.
 
-    The result stays the same when files are moved, and changes when their content does. Settings that were
-    added after release 0.1.1 are omitted while they have their default.
+    The result stays the same when files are moved, and changes when their content does. Most settings are
+    omitted while they have their baseline (see `baseline.py`).
 
     Args:
         settings: a section of a recipe, or a job's settings.
@@ -82,7 +85,7 @@ def as_compared(settings: BaseModel, exclude: dict[str, Any] | None = None) -> d
     """
     settings = map_plugins(settings, lambda plugin: plugin.as_compared())
     dumped = map_places(settings, lambda _: "", content_of).model_dump(mode="json", exclude=exclude)
-    return cast("dict[str, Any]", without_new_defaults(settings, dumped))
+    return cast("dict[str, Any]", omit_baseline(settings, dumped))
 
 
 def find_weights(name: str) -> Path:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from pydantic import Field
 
-from nextscale.infra.config.section import Section, is_none
+from nextscale.infra.config.section import Section
 
 
 class Card(Section):
@@ -24,5 +24,5 @@ class Card(Section):
 
     Texts may be private, so by default only the words of the built-in scenes are listed.
     """
-    prompts: list[str] | None = Field(default=None, min_length=1, exclude_if=is_none)
+    prompts: list[str] | None = Field(default=None, min_length=1)
     """Example prompts that the model knows. An export lists them, and fine-tuning the export replays them."""

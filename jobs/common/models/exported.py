@@ -26,6 +26,7 @@ from nextscale.infra.config.section import Section, Weights, is_none
 from nextscale.infra.errors import UserError
 from nextscale.infra.files.text import decode_text
 from nextscale.infra.outputs.formats import require_json_format
+from nextscale.jobs.common.fingerprints.baseline import AT_BASELINE
 from nextscale.jobs.common.fingerprints.shipped_models import SETTINGS as SETTINGS
 from nextscale.jobs.common.media.words import fold, words
 from nextscale.jobs.evaluate.settings import Sampling
@@ -37,10 +38,7 @@ LORA_CONFIG = "adapter_config.json"
 LORA_WEIGHTS = "adapter_model.safetensors"
 
 _FORMAT = 1
-"""The format version of `generate.json`.
-
-It is not written to the file while it is 1, because release 0.1.1 rejects unknown keys.
-"""
+"""The format version of `generate.json`. The file omits it while it is 1."""
 
 OWN_TEXT = "text"
 """The subfolder of an export that holds the text tokenizer.
@@ -100,7 +98,8 @@ def read_exported(folder: str) -> Exported:
     """
     try:
         data = decode_text((Path(folder) / SETTINGS).read_bytes()).encode()
-        found = Exported.model_validate_json(require_json_format(data, _FORMAT, "the model", folder))
+        data = require_json_format(data, _FORMAT, "the model", folder)
+        found = Exported.model_validate_json(data, context=AT_BASELINE.context)
     except (OSError, ValueError) as error:
         invalid = error.errors()[0] if isinstance(error, ValidationError) else None
         why = f"{'.'.join(map(str, invalid['loc']))}: {invalid['msg']}" if invalid else error

@@ -6,7 +6,7 @@ from typing import Annotated, Any, Self
 
 from pydantic import BeforeValidator, Field, ValidationInfo, create_model, model_validator
 
-from nextscale.infra.config.section import Section, Weights, is_none
+from nextscale.infra.config.section import Section, Weights
 from nextscale.model.transformer.config import OPTIONS, ExtraInput, InputFeatures, Passes, TransformerConfig
 from nextscale.model.transformer.config import ContextMode as ContextMode
 
@@ -53,7 +53,7 @@ def _parse_digits(value: Any) -> Any:
 def _with_other_options(section: type[Section]) -> type[Section]:
     """Extend a settings class with a nullable key for each transformer `Option` that it does not declare."""
     keys: dict[str, Any] = {
-        name: (kind | None, Field(default=None, exclude_if=is_none))
+        name: (kind | None, Field(default=None))
         for name, kind in OPTIONS.items()
         if name not in section.model_fields
     }
@@ -71,7 +71,7 @@ class Model(Section):
 
     preset: str | None = None
     """The size of a model that is trained from scratch: `tiny`, `small`, `2b` or `7b`."""
-    sizes: ModelSizes | None = Field(default=None, exclude_if=is_none)
+    sizes: ModelSizes | None = None
     """Overrides for the preset's sizes, such as `{layers: 6}`."""
     pretrained: Annotated[str | None, Weights()] = None
     """The initial weights of the first stage, as a local folder or a Hugging Face name.
@@ -105,32 +105,32 @@ class Model(Section):
     This applies to stories and videos, and makes them about twice as long. Without it, later tokens cannot
     attend to the image's finest codes, which are 41% of its codes at 1024x1024.
     """
-    extra_inputs: list[ExtraInput] | None = Field(default=None, exclude_if=is_none)
+    extra_inputs: list[ExtraInput] | None = None
     """Additional inputs for each image token, which the paper does not have and which help short trainings.
 
     The choices are the token's position in the image, its eight neighbours, the same location in the image
     being edited, and the prompt's mean embedding. A model that training starts from keeps its own extra
     inputs. New ones are initialised so that they do not change its output.
     """
-    separate_heads: bool | None = Field(default=None, exclude_if=is_none)
+    separate_heads: bool | None = None
     """Whether text and image codes each have their own output head and softmax in training (Figure 9).
 
     Separate heads save compute, and generation always uses them. Null: the value of the model that training
     starts from, or else false (paper 2.2).
     """
-    passes: Annotated[Passes, BeforeValidator(_parse_digits)] | None = Field(default=None, exclude_if=is_none)
+    passes: Annotated[Passes, BeforeValidator(_parse_digits)] | None = None
     """The maximum number of passes in which a scale's codes are sampled.
 
     Each pass is conditioned on the earlier ones. More passes give more coherent detail at the same training
     cost, but generation takes more forward calls. A grid never has more passes than its side length. Null:
     the value of the model that training starts from, or else 1, as in the paper.
     """
-    experts: int | None = Field(default=None, ge=4, exclude_if=is_none)
+    experts: int | None = Field(default=None, ge=4)
     """The number of experts per feed-forward layer in a mixture of experts (MoE), such as 8. Null: dense.
 
     A dense model that training starts from is upcycled, without changing its output.
     """
-    active_experts: int | None = Field(default=None, ge=2, exclude_if=is_none)
+    active_experts: int | None = Field(default=None, ge=2)
     """The number of experts per token (top-k routing), such as 2.
 
     Together, the active experts are as wide as the dense layer.

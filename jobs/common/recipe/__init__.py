@@ -2,8 +2,8 @@
 
 Start with the class `Recipe` in this file. It combines the sections, which are pydantic models defined next
 to their jobs, and validates the references between them. Before validation, `inherited.py` fills in values
-from a pretrained model, `formats.py` applies the defaults of older releases, and `added_stages.py` checks the
-stages that `--set` adds. `merge.py` merges a recipe's layers, and `schema.py` generates the JSON Schema.
+from a pretrained model, `implied.py` adds the defaults that other keys imply, and `added_stages.py` checks
+the stages that `--set` adds. `merge.py` merges a recipe's layers, and `schema.py` generates the JSON Schema.
 
 A *family* is a task type, such as `t2i`. A *level* is a training resolution. A *portion* is a set of
 documents with its own token share in a stage's mixture. A *home* is a project's output directory.
@@ -15,13 +15,20 @@ from __future__ import annotations
 
 import os
 from itertools import pairwise
-from operator import not_
 from typing import Annotated, Any, Literal, Self, TypeVar
 
-from pydantic import Field, ModelWrapValidatorHandler, PrivateAttr, ValidationInfo, model_validator
+from pydantic import (
+    BaseModel,
+    Field,
+    ModelWrapValidatorHandler,
+    PrivateAttr,
+    ValidationInfo,
+    field_validator,
+    model_validator,
+)
 
 from nextscale.infra.config.inference import Inference
-from nextscale.infra.config.section import Section, _is_empty, add_fields, is_none
+from nextscale.infra.config.section import Section, add_fields
 from nextscale.infra.config.yaml_model import _parse, _read, load_yaml_model
 from nextscale.infra.families import (
     BASE_FAMILY,
@@ -42,8 +49,7 @@ from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.common.recipe.added_stages import adapt_packing_defaults, check_added_stages
 from nextscale.jobs.common.recipe.code_revisions import CodeRevisions
 from nextscale.jobs.common.recipe.fit_section import FitSection
-from nextscale.jobs.common.recipe.formats import DEFAULT_FORMAT, upgrade
-from nextscale.jobs.common.recipe.formats import FORMAT as FORMAT
+from nextscale.jobs.common.recipe.implied import fill_implied_defaults
 from nextscale.jobs.common.recipe.includes import Includes, parse_recipe
 from nextscale.jobs.common.recipe.inherited import inherit
 from nextscale.jobs.common.recipe.nightly_section import Nightly
@@ -74,6 +80,9 @@ from nextscale.jobs.tokenize.extract.settings import FrameLevel, Tokens
 from nextscale.jobs.tokenize.tokenizer.settings import Tokenizer, TokenizerEvaluation
 from nextscale.jobs.train.settings import Stage, keep_chosen_mixtures, with_one_length
 
+FORMAT = 3
+"""The current recipe format. `pipelines/migrate/` converts a recipe in an earlier format."""
+
 Device = Literal["auto", "cpu", "cuda"]
 
 WITH_TOPICS = tuple(spec.name for spec in FAMILY_SPECS if spec.has_topics)
@@ -84,12 +93,12 @@ _S = TypeVar("_S", bound=Section)
 
 
 def _build_curation_field(family: str) -> tuple[type[Section], Any]:
-    """Build the field `curation.<family>`. Its default is not stored, so saved recipes do not change."""
+    """Build the field `curation.<family>`."""
     default = import_family_module(family, "settings").CURATION
-    return type(default), Field(default=default, exclude_if=lambda section: section == default)
+    return type(default), Field(default=default)
 
 
-# A family needs no field here. The declared fields are those that every saved recipe has.
+# A family needs no field here.
 @add_fields(SOURCE_SPECS, _build_curation_field)
 class Curation(Section):
     """Data curation, with a section for each family (task type)."""
@@ -98,22 +107,22 @@ class Curation(Section):
     """Text-to-image data: filters, deduplication, topic balancing and captions."""
     understanding: UnderstandingCuration | None = None
     """Image understanding (VQA and captioning) data, from curated images and `sources.understanding`; null:
-    none. From format 3 on, the default is `{}` if that source is set."""
+    none. The default is `{}` if that source is set."""
     edit: EditCuration | None = None
-    """Image editing data, from `sources.edit` and synthesised from curated images; null: none. From format
-    3 on, the default is `{}` if that source is set."""
+    """Image editing data, from `sources.edit` and synthesised from curated images; null: none. The
+    default is `{}` if that source is set."""
     subject: SubjectCuration = SubjectCuration()
     video: VideoCuration = VideoCuration()
     text: TextCuration = TextCuration()
     thinking: ThinkingCuration | None = None
-    """Chain-of-thought data, from curated images and `sources.thinking`; null: none. From format 3 on, the
+    """Chain-of-thought data, from curated images and `sources.thinking`; null: none. The
     default is `{}` if that source is set."""
-    check_texts: bool = Field(default=False, exclude_if=not_)
+    check_texts: bool = False
     """Whether to clean captions, instructions and answers, and to reject refusals, error messages and other
     faults (docs/reference/text-checks.md). The shipped recipes for your data turn it on."""
-    redact: Redaction | None = Field(default=None, exclude_if=is_none)
+    redact: Redaction | None = None
     """Redacts e-mail addresses and phone numbers (PII) in all families' documents; null: no redaction."""
-    blur_faces: FaceBlur | None = Field(default=None, exclude_if=is_none)
+    blur_faces: FaceBlur | None = None
     """Blurs the faces in all families' documents; null leaves them."""
 
     def get_section(self, kind: type[_S]) -> _S:
@@ -125,14 +134,31 @@ SampleId = Annotated[str, Field(pattern="^[0-9a-f]{16}$")]
 """A record's content hash, written as 16 hexadecimal digits."""
 
 
+class _FormatKey(BaseModel):
+    """The `format` key alone. It is validated first, since a newer release's recipe may have unknown keys."""
+
+    format: int = Field(default=FORMAT, ge=1)
+
+    @field_validator("format")
+    @classmethod
+    def _is_current(cls, number: int) -> int:
+        if number > FORMAT:
+            raise ValueError(
+                f"{number} is from a newer release; this one reads up to {FORMAT}. Upgrade nextscale"
+            )
+        if number < FORMAT:
+            raise ValueError(f"{number} works only in the file that a command or `nextscale.Project` loads")
+        return number
+
+
 class Recipe(Section):
     """The configuration of a whole project. Every output is a function of the recipe and its sources."""
 
-    format: int = DEFAULT_FORMAT
-    """The recipe format, which decides the defaults. 1: those of release 0.1.0; 2: those of 0.1.1 to 0.4.0;
-    3: today's, for new recipes. See docs/reference/upgrading.md.
+    format: int = FORMAT
+    """The recipe format. Leave it out, unless the recipe was written for format 1 or 2 and should keep that
+    format's defaults. See docs/reference/upgrading.md.
     """
-    include: Includes = Field(default={}, exclude_if=_is_empty)
+    include: Includes = Field(default={})
     """The dotted keys whose values come from a shipped recipe, by that recipe's name: `{unified-scratch:
     [curation, vlm]}`. This file's own values override them, key by key.
     """
@@ -140,19 +166,17 @@ class Recipe(Section):
     """The project's name, shown in the UI and the model card."""
     seed: int = 0
     """The random seed of every job, used for weight initialisation, data order and sampling."""
-    seeds: Seeds = Field(default=[], exclude_if=_is_empty)
+    seeds: Seeds = Field(default=[])
     """Seeds for repeated training. The transformer is trained once per seed, in place of `seed`, with
     different initial weights and data order. The runs share data, tokenizer, packs and prompts. The first
     seed gives the project's main model.
     """
-    variants: Variants = Field(default={}, exclude_if=_is_empty)
+    variants: Variants = Field(default={})
     """Ablations by name. Each lists the settings in which it differs from this recipe (the baseline), with
     the dotted keys of `--set`: `{two_heads: {model.separate_heads: true}}`. Each variant runs with all
     `seeds`. See docs/reference/evaluation.md.
     """
-    code_revisions: CodeRevisions = Field(
-        default=CodeRevisions(), exclude_if=lambda one: one == CodeRevisions()
-    )
+    code_revisions: CodeRevisions = CodeRevisions()
     """Labels that train a model again after you have edited its code."""
     launcher: Literal["in_process", "ray_jobs"] = "in_process"
     """The launcher for jobs: this process with a local Ray instance, or a cluster's Ray Jobs API."""
@@ -160,7 +184,7 @@ class Recipe(Section):
     """URL of the Ray Jobs API, for `launcher: ray_jobs`."""
     device: Device = "auto"
     """The training device. If there are GPUs, `auto` uses one per worker, and no more workers than GPUs."""
-    inference: Inference = Field(default=Inference(), exclude_if=lambda section: section == Inference())
+    inference: Inference = Inference()
     """The device, batch size and precision for batch inference over records."""
     sources: Sources
     """The raw datasets, by family (task type): docs/guide/sources.md."""
@@ -184,7 +208,7 @@ class Recipe(Section):
     """Offline tokenisation (extraction) of the curated documents."""
     model: Model
     """The transformer's architecture and initial weights."""
-    replay: Replay | None = Field(default=None, exclude_if=is_none)
+    replay: Replay | None = None
     """Rehearsal against catastrophic forgetting. The stages also train on samples from `model.pretrained`:
     images if that is a nextscale model, and texts if `replay.texts` is set; null: no replay.
     """
@@ -195,34 +219,32 @@ class Recipe(Section):
     evaluation: Evaluation = Evaluation()
     metrics: Metrics | None = Metrics()
     """Evaluation metrics: Fréchet distance, precision, recall, image-text similarity and memorisation; null:
-    none. If the key is omitted, metrics are off for generated scenes, in format 1, and in a home that has
-    already run this recipe without them.
+    none. If the key is omitted, metrics are off for generated scenes.
     """
-    family_evaluation: FamilyEvaluation | None = Field(default=None, exclude_if=is_none)
+    family_evaluation: FamilyEvaluation | None = None
     """The evaluation of every family on its held-out documents, after the last stage; null: none."""
-    task_evaluation: TaskEvaluation | None = Field(default=None, exclude_if=is_none)
+    task_evaluation: TaskEvaluation | None = None
     """The accuracy on every task of the synthetic scenes, before and after all training; null: none."""
-    overview: bool = Field(default=False, exclude_if=lambda is_on: not is_on)
+    overview: bool = False
     """Whether the run ends with one image that shows a record of each family, and the model's result."""
     benchmarks: Benchmarks = Field(default={})
     """Benchmarks to run, by a name of your choice: docs/reference/benchmarks.md."""
-    card: Card | None = Field(default=None, exclude_if=is_none)
+    card: Card | None = None
     """Credits, licence and limits for the model card of an export."""
     data_cards: bool = True
     """Whether a job writes each stage's data card as the asset `cards/<stage>`. Exports and the web UI
-    include the card either way. If the key is omitted, it is false for generated scenes, in format 1, and in
-    a home that has already run without data cards.
+    include the card either way. If the key is omitted, it is false for generated scenes.
     """
-    share_images: bool | Literal["always"] | None = Field(default=None, exclude_if=is_none)
+    share_images: bool | Literal["always"] | None = True
     """Whether a later output refers to the images that the home already has, instead of storing them again.
-    `always` also shares those of a small dataset. The default is true, except in a home that was begun before
-    0.7.0. Changing it computes nothing again. See docs/reference/disk-space.md.
+    `always` also shares those of a small dataset. Changing it computes nothing again. See
+    docs/reference/disk-space.md.
     """
-    nightly: Nightly = Field(default=Nightly(), exclude_if=lambda section: section == Nightly())
+    nightly: Nightly = Nightly()
     """The times when the schedule `nightly` updates the packs, if enabled: docs/reference/scheduling.md."""
     forgotten: list[SampleId] = Field(default_factory=list)
     """Sample ids to exclude from all packs. `nextscale forget` adds to a separate list in the home."""
-    fit: FitSection | None = Field(default=None, exclude_if=is_none)
+    fit: FitSection | None = None
     """The ways in which a run adapts this recipe to the machine, the data and the base model; null: none."""
     _corrections: dict[str, str] = PrivateAttr(default_factory=dict)
     """The hash of each family's applied corrections. It comes from the home, and no recipe file has it."""
@@ -245,7 +267,7 @@ class Recipe(Section):
         for where, level in used:
             if level not in self.levels:
                 raise ValueError(f"{where} names level {level!r}; levels are {sorted(self.levels)}")
-        if RL in self.stages and (self.reinforcement or self.format > 1):
+        if RL in self.stages and self.reinforcement:
             raise ValueError(f"stages.{RL}: this name is reserved for `reinforcement`")
         for name, stage in self.stages.items():
             families = {str(portion.family) for portion in stage.portions.values()}
@@ -451,17 +473,18 @@ class Recipe(Section):
     # This validator comes last, so that it wraps all others and warnings are issued only for a valid recipe.
     @model_validator(mode="wrap")
     @classmethod
-    def _validate_any_format(
+    def _prepare_values(
         cls, values: Any, handler: ModelWrapValidatorHandler[Self], info: ValidationInfo
     ) -> Self:
         if not isinstance(values, dict):
             return handler(values)
+        _FormatKey.model_validate(values)
         context = info.context or {}
         written, overridden = context.get("written", {}), context.get("overridden", ())
         values = inherit(with_one_length(values, overridden), written, context.get("home"), overridden)
         values = keep_chosen_mixtures(values, context.get("chosen", overridden))
-        values, notices = upgrade(values, context)
-        notices += check_added_stages(values, written, overridden)
+        values = fill_implied_defaults(values, overridden)
+        notices = check_added_stages(values, written, overridden)
         recipe = handler(
             adapt_packing_defaults(values, written, overridden, context.get("given", overridden))
         )
@@ -642,18 +665,14 @@ class Recipe(Section):
         return bool(value)
 
 
-def read_recipe(
-    path: str, overrides: list[str] | None = None, assumed_format: int | None = None, home: str | None = None
-) -> Recipe:
-    """Read and validate a recipe from a YAML file, in any supported format version. No fit is applied.
+def read_recipe(path: str, overrides: list[str] | None = None, home: str | None = None) -> Recipe:
+    """Read and validate a recipe in the current format from a YAML file. No fit is applied.
 
     A file with `fit.choose` stands for the recipe beside it that trains from scratch.
 
     Args:
         path: the path of a local YAML file.
         overrides: `dotted.key=value` settings that override the file.
-        assumed_format: the format to use if the file does not state one and its keys do not reveal one. The
-            default is 2, with a warning.
         home: the output directory in which the recipe will run. Settings inherited from a hub model are read
             at the commit that this home has pinned.
 
@@ -664,5 +683,4 @@ def read_recipe(
     fit = _parse(_read(path), path)[1].get("fit")
     if isinstance(fit, dict) and isinstance(choice := fit.get("choose"), dict):
         path = os.path.join(os.path.dirname(path), f"{os.path.basename(str(choice.get('scratch')))}.yaml")
-    context = {"assumed_format": assumed_format, "home": home}
-    return load_yaml_model(Recipe, path, overrides, context=context, parse=parse_recipe)
+    return load_yaml_model(Recipe, path, overrides, context={"home": home}, parse=parse_recipe)

@@ -6,14 +6,10 @@ from collections.abc import Iterator
 from typing import Any, get_args, get_origin
 
 from pydantic import BaseModel
-from pydantic.fields import FieldInfo
-from pydantic_core import to_jsonable_python
 
+from nextscale.infra.config.section import TAGS, default_to_json, get_default
 from nextscale.infra.config.yaml_model import _has_tag
 from nextscale.jobs.common.recipe import Recipe
-
-TAGS = ("kind", "mode")
-"""The discriminator keys, whose value selects one of several section types."""
 
 
 def find_default(values: Any, key: str) -> Any:
@@ -36,21 +32,6 @@ def find_default(values: Any, key: str) -> Any:
             annotation, default = field.annotation, get_default(field)
         values = values.get(name) if isinstance(values, dict) else None
     return default_to_json(default)
-
-
-def get_default(field: FieldInfo) -> Any:
-    """Return a field's default, or None if it has none. Other keys are assumed to be unset."""
-    return None if field.is_required() else field.get_default(call_default_factory=True, validated_data={})
-
-
-def default_to_json(value: Any) -> Any:
-    """Convert a default to JSON as a recipe would write it. A section keeps only its tag and the keys set."""
-    if isinstance(value, BaseModel):
-        stated = [name for name in type(value).model_fields if name in (*TAGS, *value.model_fields_set)]
-        return {name: default_to_json(getattr(value, name)) for name in stated}
-    if isinstance(value, dict):
-        return {key: default_to_json(one) for key, one in value.items()}
-    return to_jsonable_python(value)
 
 
 def _list_kinds(annotation: Any) -> Iterator[Any]:

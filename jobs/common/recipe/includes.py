@@ -12,7 +12,6 @@ from typing import Annotated, Any
 
 from pydantic import Field
 
-from nextscale.infra.compat.moved_recipes import RECIPE_FOLDERS
 from nextscale.infra.config import yaml_model
 from nextscale.infra.config.safe_yaml import copy_values
 from nextscale.infra.errors import UserError
@@ -30,7 +29,9 @@ Includes = dict[str, Annotated[list[str], Field(min_length=1)]]
 
 def list_shipped_files() -> dict[str, Path]:
     """Return the file of each recipe that comes with the package, by name and in alphabetical order."""
-    files = (path for folder in ("", *RECIPE_FOLDERS) for path in (SHIPPED / folder).glob("*.yaml"))
+    files = (
+        path for folder in ("", "shipped-models", "studies") for path in (SHIPPED / folder).glob("*.yaml")
+    )
     return {path.stem: path for path in sorted(files, key=lambda path: path.name)}
 
 

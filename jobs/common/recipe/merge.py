@@ -89,7 +89,7 @@ def merge(written: Values, layers: Iterable[Layer], keeps_defaults: bool) -> Mer
 
     Args:
         keeps_defaults: whether setting one entry of a default mapping, such as `mixture.edit`, keeps the
-            other entries. Recipes before format 3 lose them.
+            other entries.
     """
     values, in_file = copy_values(written), Origin(Layer("file", ()))
     origins = {key: in_file for key, _ in flatten(written)}

@@ -17,7 +17,7 @@ import torch
 from PIL import Image
 from torch import nn
 
-from nextscale.infra.config.inference import Inference
+from nextscale.infra.config.inference import PLAIN_INFERENCE, Inference
 from nextscale.infra.errors import UserError
 from nextscale.infra.hardware.freed_memory import release_freed_memory
 from nextscale.infra.hardware.gpu_reservation import is_worker_without_gpu
@@ -101,7 +101,7 @@ class Runner:
     """A batch inference runner, which applies networks to records on one device."""
 
     device: str = "cpu"
-    settings: Inference = Inference()  # noqa: RUF009  (frozen)
+    settings: Inference = PLAIN_INFERENCE
     section: str = "inference"
     """The recipe section that sets this runner's `device` and `gpus_per_worker`, for error messages."""
     largest_batch: int | None = None

@@ -17,7 +17,7 @@ from typing import Any, Generic, ParamSpec, Protocol, TypeVar
 import torch
 from pydantic import BaseModel
 
-from nextscale.infra.config.inference import Inference
+from nextscale.infra.config.inference import PLAIN_INFERENCE, Inference
 from nextscale.infra.errors import StoppedError, UserError
 from nextscale.infra.hardware.allocator import keep_freed_memory
 from nextscale.infra.job import JobSpec
@@ -53,7 +53,7 @@ class Task(Generic[S]):
 
     The training may also resume from checkpoints that were written with one of these as their `origin`.
     """
-    inference: Inference = Inference()  # noqa: RUF009  (frozen)
+    inference: Inference = PLAIN_INFERENCE
     """The inference settings for networks that are run but not trained, such as reward models."""
     sampler: Callable[[Any], dict[str, bytes]] | None = None
     """A function that generates sample images with the model, and returns PNG bytes keyed by prompt."""

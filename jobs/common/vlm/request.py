@@ -16,10 +16,10 @@ from nextscale.jobs.common.media.images import blame_image, decode, picture_form
 from nextscale.jobs.common.vlm.answer_format import find_answer, instruction, is_free, without_thoughts
 from nextscale.jobs.common.vlm.invalid_answers import EMPTY, MISFIT, find_fault, is_refusal
 from nextscale.jobs.common.vlm.prompts import fill_prompt, template
+from nextscale.jobs.common.vlm.prompts.example_answers import format_example
 from nextscale.jobs.common.vlm.prompts.short_prompts import SHORT_PROMPTS
 from nextscale.jobs.common.vlm.question import A, Problem, Question
 from nextscale.jobs.common.vlm.settings import Asked, TransformersModel
-from nextscale.jobs.compat.old_endings import released_ending
 from nextscale.model.hub import PIN
 
 _LOSSLESS = ("png", "gif", "bmp", "tif")
@@ -35,10 +35,7 @@ _CACHE_KEY_SETTINGS = {
     "split_images",
     "repetition_penalty",
 }
-"""The settings that affect an answer, and so are part of its cache key.
-
-Settings added after release 0.1.1 enter the key only if they differ from their default.
-"""
+"""The settings that affect an answer, and so are part of its cache key, as they are of a fingerprint."""
 
 Message = dict[str, Any]
 
@@ -124,7 +121,7 @@ def prepare(question: Question[A], settings: Asked) -> Request[A]:
     schema: dict[str, Any] = function["parameters"]
     # The answer class's docstring is for readers of the code, and must not affect cache keys.
     schema.pop("description", None)
-    ending = "" if question.prompt in prompts else released_ending(question.prompt)
+    ending = "" if question.prompt in prompts else format_example(question.prompt)
     content = {
         "images": question.checksums,
         "text": text + ending,
@@ -139,5 +136,5 @@ def prepare(question: Question[A], settings: Asked) -> Request[A]:
     as_json = not is_local and (wants_json or not is_free(question.answer))
     form = "" if wants_json else instruction(question.answer, as_json)
     sent = f"{_NO_HINT.sub('', text)}\n\n{form}".strip()
-    echoed = f"{wording}{released_ending(question.prompt)} {form}"
+    echoed = f"{wording}{format_example(question.prompt)} {form}"
     return Request(question, sent, schema if as_json else {}, digest(content), template=echoed)

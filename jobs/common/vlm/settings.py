@@ -7,7 +7,7 @@ from typing import Annotated, Literal, Self
 
 from pydantic import AfterValidator, Field, JsonValue, field_validator, model_validator
 
-from nextscale.infra.config.section import Section, Weights, is_none
+from nextscale.infra.config.section import Section, Weights
 
 SUGGESTED_MODEL = "HuggingFaceTB/SmolVLM-256M-Instruct"
 """The model that error messages recommend, because it runs on any CPU."""
@@ -93,7 +93,7 @@ class Asked(Section):
     fill_captions: bool = False
     """Whether the model captions the images that have no usable caption, even if `captions.by` is `source`.
     """
-    test_sight: bool | None = Field(default=None, exclude_if=is_none)
+    test_sight: bool | None = None
     """Whether to test with four plain images that the model sees images, before it writes captions. Null: as
     `curation.check_texts`.
     """

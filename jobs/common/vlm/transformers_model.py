@@ -19,7 +19,7 @@ from transformers import (
     GenerationConfig,
 )
 
-from nextscale.infra.config.inference import Inference
+from nextscale.infra.config.inference import PLAIN_INFERENCE, Inference
 from nextscale.infra.errors import UserError
 from nextscale.infra.hardware.out_of_memory import explain_out_of_memory
 from nextscale.jobs.common.media.tensors import computing_on
@@ -89,7 +89,7 @@ class Model:
         self._settings = settings
         self._device = resolve_device(settings.device, "vlm.device")
         language_model = _read_config(settings.model).get_text_config(decoder=True).model_type
-        runner = Runner(self._device, inference or Inference())
+        runner = Runner(self._device, inference or PLAIN_INFERENCE)
         self._dtype = runner.choose_dtype(allow_fp16=not _OVERFLOWING_IN_FP16.search(language_model))
         with blame_setting("vlm.model", _FIX):
             self._processor = _load_processor(

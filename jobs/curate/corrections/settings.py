@@ -39,7 +39,7 @@ class CorrectSettings(Redacting, Blurring):
     topics: TopicSettings | None = None
     """The settings that give a restored or rewritten image its topic."""
     section: dict[str, Any] | None = None
-    """The recipe section that the family's `restores_with` names, without the keys at their defaults."""
+    """The recipe section that the family's `restores_with` names."""
 
 
 def captioned_folders(inputs: Mapping[str, Sequence[str]]) -> Sequence[str]:

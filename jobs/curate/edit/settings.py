@@ -6,7 +6,7 @@ from typing import Annotated, Literal, Self
 
 from pydantic import Field, model_validator
 
-from nextscale.infra.config.section import Section, _is_empty, is_none
+from nextscale.infra.config.section import Section
 from nextscale.jobs.common.vlm.settings import VlmSettings
 from nextscale.jobs.curate.faces.settings import Blurring
 from nextscale.jobs.curate.redaction.settings import Redacting
@@ -117,7 +117,7 @@ class EditCuration(Section):
 
     limits: EditLimits = EditLimits()
     filters: EditFilters = EditFilters()
-    scores: Annotated[Scores, scores_of("edit")] = Field(default={}, exclude_if=_is_empty)
+    scores: Annotated[Scores, scores_of("edit")] = Field(default={})
     """Further named scores for the source's edits, built in or plug-ins (docs/reference/extending.md)."""
     judge: Literal["measured", "vlm"] = "measured"
     """The method that judges whether an edit follows its instruction. `measured`: no model is used; edits of
@@ -157,7 +157,7 @@ class EditCuration(Section):
     """
     synthetic: SyntheticEdits | None = None
     """The settings for making synthetic edits from curated images. Null: none are made."""
-    in_context: InContext | None = Field(default=None, exclude_if=is_none)
+    in_context: InContext | None = None
     """The settings for making few-shot documents (example pairs and a query) from the edits. Null: none."""
 
     @model_validator(mode="after")
@@ -179,7 +179,7 @@ class EditMatchSettings(Section):
     """The settings of the stage edit/size_matched, which filters the edits in one drop of edit/scored."""
 
     filters: EditFilters
-    scores: dict[str, Bounds] = Field(default={}, exclude_if=_is_empty)
+    scores: dict[str, Bounds] = Field(default={})
 
 
 class EditJudgeSettings(Section):

@@ -6,7 +6,7 @@ from typing import Annotated
 
 from pydantic import Field
 
-from nextscale.infra.config.section import Section, Weights, is_none
+from nextscale.infra.config.section import Section, Weights
 
 
 class FaceBlur(Section):
@@ -22,5 +22,5 @@ class FaceBlur(Section):
 class Blurring(Section):
     """The base class for the settings of stages that write source images and can blur their faces."""
 
-    blur_faces: FaceBlur | None = Field(default=None, exclude_if=is_none)
+    blur_faces: FaceBlur | None = None
     """The face blurring to apply, or None. The asset graph copies it from `curation.blur_faces`."""

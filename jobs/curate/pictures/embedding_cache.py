@@ -17,6 +17,7 @@ import numpy as np
 
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.manifest import digest
+from nextscale.jobs.common.fingerprints.baseline import dump_compactly
 from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.curate.originals import Row
 from nextscale.jobs.curate.pictures.embeddings import Halves
@@ -31,9 +32,8 @@ class EmbeddingCache:
     """A file cache of embeddings for one combination of encoder, device type, precision and batch size."""
 
     def __init__(self, folder: str, encoder: str, runner: Runner) -> None:
-        rounding = runner.settings.model_dump(
-            include={"precision", "batch_size", "reduced_decoding"}, exclude_defaults=True
-        )
+        names = ("precision", "batch_size", "reduced_decoding")
+        rounding = {name: value for name, value in dump_compactly(runner.settings).items() if name in names}
         self._folder, self._key = folder, [_FORMAT, encoder, runner.device, *sorted(rounding.items())]
 
     def may_have(self, planned: Sequence[Row]) -> bool:

@@ -6,7 +6,7 @@ from typing import Annotated, Final, Literal, Self
 
 from pydantic import Field, model_validator
 
-from nextscale.infra.config.section import Section, Weights, is_none
+from nextscale.infra.config.section import Section, Weights
 from nextscale.jobs.ingest.sources.settings import Source
 
 AUTO: Final = "auto"
@@ -178,16 +178,16 @@ class Captions(Section):
     """
     max_characters: int = Field(default=2000, ge=1)
     """Maximum caption length in characters."""
-    fallback: str | None = Field(default=None, min_length=1, exclude_if=is_none)
+    fallback: str | None = Field(default=None, min_length=1)
     """The caption for images that get none from the source or from a model, such as `a photo of Rex`.
     `{folder}` stands for the image's class: docs/reference/folders.md#classes. Null: such images are
     rejected.
     """
-    template: str | None = Field(default=None, min_length=1, exclude_if=is_none)
+    template: str | None = Field(default=None, min_length=1)
     """A template that rewrites every caption. `sks, {caption}` adds a trigger word, and a text without
     `{caption}` becomes the caption of all images.
     """
-    max_asked: int | None = Field(default=None, ge=0, exclude_if=is_none)
+    max_asked: int | None = Field(default=None, ge=0)
     """The maximum number of images per drop that the model in the section `vlm` captions; null: no limit.
 
     They are a random sample. The other images keep their own caption, or get the `fallback`.

@@ -6,7 +6,7 @@ from typing import Annotated
 
 from pydantic import AfterValidator, Field
 
-from nextscale.infra.config.section import Section, is_none
+from nextscale.infra.config.section import Section
 
 REGIONS = ("US", "GB", "AU", "DE", "FR", "JP")
 
@@ -39,5 +39,5 @@ class Redaction(Section):
 class Redacting(Section):
     """The base class for the settings of stages that redact the texts that they write or train on."""
 
-    redact: Redaction | None = Field(default=None, exclude_if=is_none)
+    redact: Redaction | None = None
     """The redaction to apply, or None. The asset graph copies it from `curation.redact`."""

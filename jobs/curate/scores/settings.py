@@ -87,7 +87,7 @@ class PerRecord(Plugin):
             )
         if not options and (needed := [k for k, one in builtin.model_fields.items() if one.is_required()]):
             raise ValueError(f"{needed[0]!r} is missing. Add it")
-        return builtin.model_validate(options)
+        return builtin.model_validate(options, context=info.context)
 
     @field_serializer("options")
     def _as_json(self, options: Any) -> Any:

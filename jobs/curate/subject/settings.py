@@ -6,7 +6,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from nextscale.infra.config.section import Section, _is_empty, is_none
+from nextscale.infra.config.section import Section
 from nextscale.jobs.common.vlm.settings import VlmSettings
 from nextscale.jobs.curate.faces.settings import Blurring
 from nextscale.jobs.curate.pictures.settings import (
@@ -58,7 +58,7 @@ class SubjectCuration(Section):
     """Curation of image pairs that show the same subject, for subject-driven generation."""
 
     filters: Filters = Filters()
-    scores: Annotated[Scores, scores_of("subject")] = Field(default={}, exclude_if=_is_empty)
+    scores: Annotated[Scores, scores_of("subject")] = Field(default={})
     """Further named scores to store and filter by, built in or plug-ins (docs/reference/extending.md)."""
     duplicates: Duplicates = Duplicates()
     """The thresholds for deduplication within a group, where a pair of near-duplicates would teach copying.
@@ -67,7 +67,7 @@ class SubjectCuration(Section):
     """The largest group in which every two images are compared. In a larger group, an image is compared with
     its nearest neighbours, and a pair must stand out from the rest of the group.
     """
-    min_similarity: _Cosine = 0.6
+    min_similarity: _Cosine = "auto"
     """Minimum cosine similarity of a candidate pair's embeddings. `auto`: the default for the encoder. A pair
     that stands out, or whose subject the source states, may be 1.6 times as far apart in cosine distance.
     """
@@ -75,20 +75,20 @@ class SubjectCuration(Section):
     """Maximum cosine similarity of a candidate pair, above which its images are near-duplicates. `auto`: the
     default for the encoder.
     """
-    pairs_per_picture: int = Field(default=3, ge=1)
+    pairs_per_picture: int = Field(default=5, ge=1)
     """Maximum number of candidate pairs that contain the same image. The most similar pairs are taken first.
-    In format 3, this defaults to 5 and `min_similarity` to `auto`, except for synthetic albums.
+    For synthetic albums, this defaults to 3 and `min_similarity` to 0.6.
     """
     words: dict[SubjectType, list[str]] = WORDS
     """The keywords that name a subject in captions, by subject type. They are used with `vlm.kind: source`.
     If two captions share several keywords, the types rank human, animal, object, abstract, style.
     """
-    encoder: AnyEmbedder | None = Field(default=None, exclude_if=is_none)
+    encoder: AnyEmbedder | None = None
     """The image encoder that measures the similarity of pairs. Null: the encoder of `curation.t2i.embedding`
     if its kind is `transformers`, otherwise the semantic encoder.
     """
 
-    judge: Literal["vlm", "source"] = Field(default="vlm", exclude_if=lambda name: name == "vlm")
+    judge: Literal["vlm", "source"] = "vlm"
     """The judge of whether a pair shares a subject. `vlm`: the model in the section `vlm`, if there is one.
     `source`: the images' folders, captions and similarity, even if there is a model.
     """
@@ -105,7 +105,7 @@ class GroupSettings(Section):
     filters: Filters
     duplicates: Duplicates
     max_group: int
-    scores: dict[str, Bounds] = Field(default={}, exclude_if=_is_empty)
+    scores: dict[str, Bounds] = Field(default={})
 
 
 class CandidateSettings(Section):

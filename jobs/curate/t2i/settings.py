@@ -2,12 +2,11 @@
 
 from __future__ import annotations
 
-from operator import not_
 from typing import Annotated, Literal, Self
 
 from pydantic import Field, model_validator
 
-from nextscale.infra.config.section import Section, Weights, _is_empty, is_none
+from nextscale.infra.config.section import Section, Weights
 from nextscale.jobs.common.vlm.settings import VlmSettings
 from nextscale.jobs.curate.faces.settings import Blurring
 from nextscale.jobs.curate.pictures.settings import Captions, Duplicates, Embedding, Filters, Topics
@@ -85,11 +84,11 @@ class MainSubject(Section):
     """The number of photos to keep per drop, split evenly among the drop's classes. The least typical photos
     are rejected, and a class with too few keeps them all. Null: all photos are kept.
     """
-    shortlist: float | None = Field(default=None, ge=1, exclude_if=is_none)
+    shortlist: float | None = Field(default=None, ge=1)
     """The size of a shortlist, as a multiple of `max_images`. All photos are first ranked at 84x84 pixels,
     and only the shortlist is measured in full. Null: all photos are measured in full.
     """
-    crop_captioned: bool = Field(default=False, exclude_if=not_)
+    crop_captioned: bool = False
     """Whether to crop photos that have their own caption too, although a crop can remove what it names."""
 
 
@@ -97,10 +96,10 @@ class T2ICuration(Section):
     """The filtering, deduplication, balancing and captioning of text-to-image data."""
 
     filters: Filters = Filters()
-    scores: Annotated[Scores, scores_of("t2i")] = Field(default={}, exclude_if=_is_empty)
+    scores: Annotated[Scores, scores_of("t2i")] = Field(default={})
     """Further named scores to store and filter by, built in or plug-ins (docs/reference/extending.md)."""
     duplicates: Duplicates = Duplicates()
-    altered_copies: Literal["within_drops", "across_drops"] | None = Field(default=None, exclude_if=is_none)
+    altered_copies: Literal["within_drops", "across_drops"] | None = None
     """Where to search for mirrored, cropped and framed copies, which takes a few milliseconds per image.
     `within_drops`: in each drop. `across_drops`: also among the latest 65,536 images of earlier drops. Null:
     such copies are kept.
@@ -115,14 +114,14 @@ class T2ICuration(Section):
     `picture`.
     """
     selection: Selection = Selection()
-    main_subject: MainSubject | None = Field(default=None, exclude_if=is_none)
+    main_subject: MainSubject | None = None
     """The cropping of photos to their subject, and the selection of typical photos
     (docs/reference/images.md). Null: neither is done.
     """
     topics: Topics = Topics()
     balance: Balance = Balance()
     captions: Captions = Captions()
-    captioner: PerRecord | None = Field(default=None, exclude_if=is_none)
+    captioner: PerRecord | None = None
     """A plug-in that writes the captions. Null: `captions.by` decides where the captions come from."""
 
     @model_validator(mode="after")
@@ -158,7 +157,7 @@ class FilterSettings(Section):
 
     filters: Filters
     duplicates: Duplicates
-    scores: dict[str, Bounds] = Field(default={}, exclude_if=_is_empty)
+    scores: dict[str, Bounds] = Field(default={})
     captions: Captions | None = None
     """The requirements for a usable caption, or None if a model writes the captions.
 
@@ -189,7 +188,7 @@ class LocateSettings(Section):
     max_pixels: int
     encoder: Annotated[str, Weights()]
     min_side: int
-    coarse: bool | None = Field(default=None, exclude_if=is_none)
+    coarse: bool | None = None
     """Whether to measure small copies of the images, as the stage t2i/surveyed does."""
 
 
@@ -202,7 +201,7 @@ class TypicalSettings(Section):
 
     crop: bool
     max_images: int | None
-    crop_captioned: bool = Field(default=False, exclude_if=not_)
+    crop_captioned: bool = False
 
 
 class TopicSettings(Section):
@@ -256,7 +255,7 @@ class CaptionSettings(CheckingTexts, Blurring, Redacting):
     captions: Captions
     vlm: VlmSettings | None = Field(default=None)
     """The vision-language model that writes captions, or None if no such model is used."""
-    crops: MainSubject | None = Field(default=None, exclude_if=is_none)
+    crops: MainSubject | None = None
     """The settings that chose the images' crops, if any.
 
     They are included so that images are not reused from an earlier output with different crops.

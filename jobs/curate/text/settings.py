@@ -6,7 +6,7 @@ from typing import Annotated, Self
 
 from pydantic import Field, model_validator
 
-from nextscale.infra.config.section import Section, _is_empty
+from nextscale.infra.config.section import Section
 from nextscale.jobs.curate.redaction.settings import Redacting
 from nextscale.jobs.curate.scores.settings import Bounds, Scores, scores_of
 from nextscale.jobs.ingest.sources.settings import Source
@@ -56,7 +56,7 @@ class TextCuration(Section):
     max_bytes: int = Field(default=10_000_000, ge=1)
     """Maximum size of a text in bytes, checked before any other filter."""
     filters: TextFilters = TextFilters()
-    scores: Annotated[Scores, scores_of("text")] = Field(default={}, exclude_if=_is_empty)
+    scores: Annotated[Scores, scores_of("text")] = Field(default={})
     """Further named scores to store and filter by, built in or plug-ins (docs/reference/extending.md)."""
     duplicates: TextDuplicates = TextDuplicates()
     weights: dict[str, float] = Field(default_factory=dict)
@@ -84,7 +84,7 @@ class TextFilterSettings(Section):
 
     filters: TextFilters
     duplicates: TextDuplicates
-    scores: dict[str, Bounds] = Field(default={}, exclude_if=_is_empty)
+    scores: dict[str, Bounds] = Field(default={})
 
 
 class TextMixSettings(Redacting):

@@ -6,7 +6,7 @@ from typing import Annotated
 
 from pydantic import Field
 
-from nextscale.infra.config.section import Section, _is_empty
+from nextscale.infra.config.section import Section
 from nextscale.jobs.common.vlm.settings import VlmSettings
 from nextscale.jobs.curate.faces.settings import Blurring
 from nextscale.jobs.curate.pictures.settings import Filters
@@ -40,7 +40,7 @@ class ThinkingCuration(Section):
     """The fraction of curated images for which a vision-language model writes an instruction and reasoning.
     """
     filters: ThinkingFilters = ThinkingFilters()
-    scores: Annotated[Scores, scores_of("thinking")] = Field(default={}, exclude_if=_is_empty)
+    scores: Annotated[Scores, scores_of("thinking")] = Field(default={})
     """Further named scores for the source's triplets, built in or plug-ins (docs/reference/extending.md)."""
 
 
@@ -57,4 +57,4 @@ class TripletSettings(CheckingTexts, Blurring, Redacting):
 
     source: Source
     filters: ThinkingFilters
-    scores: dict[str, Bounds] = Field(default={}, exclude_if=_is_empty)
+    scores: dict[str, Bounds] = Field(default={})

@@ -6,7 +6,7 @@ from typing import Annotated, Self
 
 from pydantic import Field, model_validator
 
-from nextscale.infra.config.section import Section, _is_empty
+from nextscale.infra.config.section import Section
 from nextscale.jobs.common.vlm.settings import VlmSettings
 from nextscale.jobs.curate.faces.settings import Blurring
 from nextscale.jobs.curate.redaction.settings import Redacting
@@ -58,7 +58,7 @@ class UnderstandingCuration(Section):
     no OCR is run.
     """
     dialogues: Dialogues = Dialogues()
-    scores: Annotated[Scores, scores_of("understanding")] = Field(default={}, exclude_if=_is_empty)
+    scores: Annotated[Scores, scores_of("understanding")] = Field(default={})
     """Further named scores for the source's dialogues, built in or plug-ins (docs/reference/extending.md)."""
 
     @model_validator(mode="after")
@@ -101,4 +101,4 @@ class DialoguesSettings(CheckingTexts, Blurring, Redacting):
 
     source: Source
     dialogues: Dialogues
-    scores: dict[str, Bounds] = Field(default={}, exclude_if=_is_empty)
+    scores: dict[str, Bounds] = Field(default={})

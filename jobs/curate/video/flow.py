@@ -13,7 +13,7 @@ import cv2
 import numpy as np
 import numpy.typing as npt
 
-from nextscale.infra.config.inference import Inference
+from nextscale.infra.config.inference import PLAIN_INFERENCE, Inference
 from nextscale.jobs.curate.video.settings import DisFlow, RaftFlow
 
 if TYPE_CHECKING:
@@ -92,7 +92,7 @@ class Raft:
         from nextscale.jobs.curate.video.raft_weights import load_raft
 
         # The 8 bits of bf16 would round a displacement of 100 pixels to half a pixel.
-        inference = (inference or Inference()).model_copy(update={"precision": "fp32"})
+        inference = (inference or PLAIN_INFERENCE).model_copy(update={"precision": "fp32"})
         device = method.device or inference.device or "cpu"
         self._device = resolve_device(device, "curation.video.flow.device")
         self._runner = Runner.capped("curation.video.flow", self._device, method.gpus_per_worker, inference)

@@ -6,7 +6,7 @@ from typing import Annotated, Any, Literal
 
 from pydantic import Field, field_validator
 
-from nextscale.infra.config.section import Section, Weights, _is_empty, is_none
+from nextscale.infra.config.section import Section, Weights
 from nextscale.jobs.common.vlm.settings import VlmSettings
 from nextscale.jobs.curate.faces.settings import Blurring
 from nextscale.jobs.curate.pictures.settings import Duplicates, Filters
@@ -34,9 +34,9 @@ class RaftFlow(Section):
     """The RAFT weights: a `.safetensors` or `.pth` file from torchvision or from RAFT's authors. Null:
     torchvision's published weights, which are downloaded once.
     """
-    device: Literal["cpu", "cuda"] | None = "cpu"
-    """The device on which RAFT runs. Null, the default from recipe format 3, follows `inference.device` and
-    so the recipe's `device`. GPUs round differently, so the measures differ slightly.
+    device: Literal["cpu", "cuda"] | None = None
+    """The device on which RAFT runs. Null follows `inference.device` and so the recipe's `device`.
+    GPUs round differently, so the measures differ slightly.
     """
     gpus_per_worker: float = Field(default=1.0, gt=0)
     """The number of GPUs per worker with `device: cuda`. Below 1, workers share a GPU."""
@@ -86,13 +86,13 @@ class FrameFilters(Section):
     """Maximum fraction of the area in a uniform border around a rectangular image or a mere speck."""
     max_frame: float = Field(default=_IMAGES.max_frame, ge=0, le=1)
     """Maximum fraction of the area in single-colour bands along the sides. See also `crop_bars`."""
-    min_relative_sharpness: float = Field(default=0.35, ge=0, exclude_if=lambda value: value == 0.35)
+    min_relative_sharpness: float = Field(default=0.35, ge=0)
     """Minimum sharpness relative to the upper quartile of the clip's frames; rejects smeared frames."""
-    min_difference: float = Field(default=0.02, ge=0, le=1, exclude_if=lambda value: value == 0.02)
+    min_difference: float = Field(default=0.02, ge=0, le=1)
     """Minimum fraction of the pixels in which any two frames of a document differ visibly."""
 
 
-_FrameFilters = Annotated[FrameFilters, Field(exclude_if=lambda section: section == FrameFilters())]
+_FrameFilters = Annotated[FrameFilters, Field()]
 """The frame filters as a field that stored recipes and data cards omit while it has its default."""
 
 
@@ -147,7 +147,7 @@ class VideoCuration(Section):
     """Maximum file size of a video, in bytes."""
     source_scores: SourceScores = SourceScores()
     filters: VideoFilters = VideoFilters()
-    scores: Annotated[Scores, scores_of("video")] = Field(default={}, exclude_if=_is_empty)
+    scores: Annotated[Scores, scores_of("video")] = Field(default={})
     """Further named scores to store and filter by, built in or plug-ins (docs/reference/extending.md)."""
     duplicates: Duplicates = Duplicates()
     """The thresholds for finding duplicates among clips of different videos."""
@@ -164,7 +164,7 @@ class VideoCuration(Section):
     """Maximum number of frames per document. `levels.<name>.max_frames` can lower it for a level."""
     crop_bars: bool = False
     """Whether black bars (letterboxes, pillarboxes) are cropped off before measuring and writing."""
-    max_asked: int | None = Field(default=None, ge=0, exclude_if=is_none)
+    max_asked: int | None = Field(default=None, ge=0)
     """The maximum number of clips per drop that the model in the section `vlm` describes; null: no limit.
 
     They are a random sample. The documents of the other clips have no text but the clip's own caption.
@@ -192,7 +192,7 @@ class VideoFilterSettings(Section):
     filters: VideoFilters
     duplicates: Duplicates
     classes: dict[str, VideoClass]
-    scores: dict[str, Bounds] = Field(default={}, exclude_if=_is_empty)
+    scores: dict[str, Bounds] = Field(default={})
 
 
 class TrackSettings(Section):
@@ -217,4 +217,4 @@ class InterleaveSettings(CheckingTexts, Blurring, Redacting):
     source: VideoSource
     max_bytes: int
     vlm: VlmSettings
-    max_asked: int | None = Field(default=None, exclude_if=is_none)
+    max_asked: int | None = None

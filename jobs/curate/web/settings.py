@@ -6,7 +6,7 @@ from typing import Annotated
 
 from pydantic import Field
 
-from nextscale.infra.config.section import Section, _is_empty
+from nextscale.infra.config.section import Section
 from nextscale.jobs.curate.faces.settings import Blurring
 from nextscale.jobs.curate.pictures.settings import Filters
 from nextscale.jobs.curate.redaction.settings import Redacting
@@ -63,7 +63,7 @@ class WebCuration(Section):
 
     images: PageImageFilters = PageImageFilters()
     filters: PageFilters = PageFilters()
-    scores: Annotated[Scores, scores_of("web")] = Field(default={}, exclude_if=_is_empty)
+    scores: Annotated[Scores, scores_of("web")] = Field(default={})
     """Further named scores of whole pages to store and filter by, either built in or plug-ins."""
     duplicates: TextDuplicates = TextDuplicates()
     documents: PageLimits = PageLimits()
@@ -79,7 +79,7 @@ class PageFilterSettings(Section):
     filters: PageFilters
     duplicates: TextDuplicates
     documents: PageLimits
-    scores: dict[str, Bounds] = Field(default={}, exclude_if=_is_empty)
+    scores: dict[str, Bounds] = Field(default={})
 
 
 class PageWriteSettings(Redacting, Blurring):

@@ -7,7 +7,7 @@ from typing import Annotated, Literal
 
 from pydantic import Field
 
-from nextscale.infra.config.section import Section, Weights, is_none
+from nextscale.infra.config.section import Section, Weights
 from nextscale.jobs.pack.settings import Portion
 from nextscale.jobs.reinforce.settings import OwnPrompts
 from nextscale.jobs.train.settings import Stage
@@ -72,7 +72,7 @@ class Replay(Section):
     """
     images: int = Field(default=512, ge=1)
     """The number of images to generate, cycling through the prompts."""
-    texts: ReplayTexts | None = Field(default=None, exclude_if=is_none)
+    texts: ReplayTexts | None = None
     """Texts that the model writes itself, if there is no `sources.text`; null: none."""
 
     @property

@@ -12,6 +12,7 @@ from pydantic import BaseModel, ConfigDict
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.formats import require_json_format
 from nextscale.infra.outputs.manifest import Receipt, digest
+from nextscale.jobs.common.fingerprints.baseline import omit_baseline
 from nextscale.jobs.ingest.sources.settings import PACE, SELECTION, Source, part_of
 from nextscale.jobs.ingest.sources.shards import Shard, contents
 
@@ -20,6 +21,9 @@ _FORMAT = 1
 
 An entry without the key `format` has version 1.
 """
+
+_OMITTED = ("one_subject_per_folder", "choices", "respect_robots", "robots_agents")
+"""The settings that the name of a cache entry omits while they have their baseline."""
 
 
 class Pointer(BaseModel):
@@ -45,9 +49,11 @@ def pointer_uri(cache: str, asset: str, source: Source, shard: Shard) -> str:
     """
     # A changed block list is applied to the earlier ledger, so it needs no new download.
     ignored = dict.fromkeys((*PACE, "blocked_domains"), True)
-    settings = part_of(source, shard.part).model_dump(
+    part = part_of(source, shard.part)
+    settings = part.model_dump(
         mode="json", exclude=dict.fromkeys(("uri", "drop_shards", *SELECTION), True) | {"fetch": ignored}
     )
+    settings = omit_baseline(part, settings, keeps=lambda _, name: name not in _OMITTED)
     files = contents(source, shard)
     name = digest({"asset": asset, "settings": settings, "files": files, "start": shard.start})
     return storage.join(cache, "fetch", f"{name[:32]}.json")

@@ -5,7 +5,6 @@ docs/reference/source-kinds.md lists every kind of source.
 
 from __future__ import annotations
 
-from operator import not_
 from typing import Annotated, Any, ClassVar, Generic, Literal, Self, TypeVar
 
 from pydantic import (
@@ -17,7 +16,7 @@ from pydantic import (
     model_validator,
 )
 
-from nextscale.infra.config.section import Section, Weights, add_fields, is_none
+from nextscale.infra.config.section import Section, Weights, add_fields
 from nextscale.infra.families import (
     BASE_FAMILY,
     FAMILY_SPECS,
@@ -66,13 +65,13 @@ _Values = Annotated[Names, BeforeValidator(_as_text)]
 class Condition(Section):
     """A condition on a column of a table. A row must meet every part that is set."""
 
-    min: float | None = Field(default=None, exclude_if=is_none)
+    min: float | None = None
     """The smallest number that the column may hold."""
-    max: float | None = Field(default=None, exclude_if=is_none)
+    max: float | None = None
     """The largest number that the column may hold."""
-    one_of: _Values | None = Field(default=None, exclude_if=is_none)
+    one_of: _Values | None = None
     """The values that the column may hold."""
-    none_of: _Values | None = Field(default=None, exclude_if=is_none)
+    none_of: _Values | None = None
     """The values that the column must not hold."""
 
     @model_validator(mode="after")
@@ -105,22 +104,22 @@ class Listed(Section):
     """The source's local folder or URI, such as `s3://bucket/prefix`: docs/reference/storage.md#storage."""
     drop_shards: int = Field(default=64, ge=1)
     """The number of shards per drop (data partition)."""
-    include: Names | None = Field(default=None, exclude_if=is_none)
+    include: Names | None = None
     """The patterns of the files to read, such as `cats/**` or `*.png`:
     docs/reference/splits.md#choosing-files-and-rows.
     Null: all files.
     """
-    exclude: Names | None = Field(default=None, exclude_if=is_none)
+    exclude: Names | None = None
     """The patterns of the files to leave out, even if they match `include`."""
-    where: Where = Field(default={}, exclude_if=not_)
+    where: Where = Field(default={})
     """The conditions that a row must meet, by column: a value, a list of values, or a section such as
     `{min: 5}`. Other rows are rejected as `fails_condition`.
     """
-    config: str | None = Field(default=None, coerce_numbers_to_str=True, exclude_if=is_none)
+    config: str | None = Field(default=None, coerce_numbers_to_str=True)
     """The configuration (subset) to read, if the dataset's `README.md` has several. Null: its default
     configuration, or else all.
     """
-    splits: Literal["all"] | Splits | None = Field(default=None, exclude_if=is_none)
+    splits: Literal["all"] | Splits | None = None
     """The uses of the dataset's own splits, or `all` to train on all of them. Null: as with `{}`, except in a
     home that was begun before splits were recognised, where it means `all`.
     """
@@ -147,7 +146,7 @@ class FolderSource(Listed):
     """The caption column of a list such as `metadata.csv`, or the caption's key in the `.json` beside each
     image. If null, it is detected. If empty, no captions are taken from either.
     """
-    one_subject_per_folder: bool = Field(default=False, exclude_if=not_)
+    one_subject_per_folder: bool = False
     """Whether each folder shows one individual, as in DreamBooth. Subject pairs then ask for the same
     subject, under the folder's name. Other families ignore this.
     """
@@ -307,7 +306,7 @@ class ScenesSource(DrawnForTests):
     """Synthetic images of 1 to 4 coloured shapes with captions, generated from a seed."""
 
     kind: Literal["scenes"] = "scenes"
-    groups: float | None = Field(default=None, gt=0, le=1, exclude_if=is_none)
+    groups: float | None = Field(default=None, gt=0, le=1)
     """The fraction of scenes with two groups, such as two red circles left of a blue star; null for none."""
 
 
@@ -317,11 +316,11 @@ class SceneEditsSource(DrawnForTests):
     kind: Literal["scene_edits"] = "scene_edits"
     wrong: float = Field(default=0.02, ge=0, le=1)
     """The fraction of pairs that deliberately do not match their instruction."""
-    tasks: dict[EditTask, PositiveFloat] | None = Field(default=None, min_length=1, exclude_if=is_none)
+    tasks: dict[EditTask, PositiveFloat] | None = Field(default=None, min_length=1)
     """The editing tasks to generate, with their weights. Null means all tasks, in proportions like those of
     public datasets.
     """
-    crowded: bool = Field(default=False, exclude_if=not_)
+    crowded: bool = False
     """Generate mostly scenes with several different shapes, so that a model must find the shape to edit."""
 
 
@@ -331,7 +330,7 @@ class SceneAlbumsSource(Drawn):
     kind: Literal["scene_albums"] = "scene_albums"
     album_pictures: int = Field(default=5, ge=2, le=13)
     """The number of images per album."""
-    alone: bool = Field(default=False, exclude_if=not_)
+    alone: bool = False
     """Show one shape per image, and give only its position and background in the caption.
 
     A pair's instruction then does not name the shape, so a model must read it from the reference image. These
@@ -345,7 +344,7 @@ class SceneVideosSource(DrawnForTests):
     kind: Literal["scene_videos"] = "scene_videos"
     shard_records: int = Field(default=50, ge=1)
     """The number of videos per shard."""
-    only: Literal["object", "step"] | None = Field(default=None, exclude_if=is_none)
+    only: Literal["object", "step"] | None = None
     """The only kind of motion to generate. With `object`, one shape moves on a plain background, and the
     camera is still. With `step`, that shape moves by one cell of the 3x3 grid in two seconds, so the text
     determines the next frame. Null generates every kind but `step`.
@@ -403,15 +402,13 @@ class Fetch(Section):
     """Reject images whose X-Robots-Tag says `noai`, `noimageai`, `noml`, `noindex`, `noimageindex` or `none`,
     or whose server sends `TDM-Reservation: 1`.
     """
-    respect_robots: bool = Field(default=False, exclude_if=not_)
+    respect_robots: bool = False
     """Skip URLs that their site's robots.txt (RFC 9309) disallows for `nextscale`."""
-    robots_agents: tuple[str, ...] = Field(default=(), exclude_if=not_)
+    robots_agents: tuple[str, ...] = ()
     """Other crawlers, such as `CCBot`, whose robots.txt rules and X-Robots-Tags are obeyed too. This needs
     `respect_robots`.
     """
-    blocked_domains: Annotated[Annotated[str, _BlockList] | None, Weights("path")] = Field(
-        default=None, exclude_if=is_none
-    )
+    blocked_domains: Annotated[Annotated[str, _BlockList] | None, Weights("path")] = None
     """A file, or a folder of files, that lists domains. They and their subdomains are never contacted."""
     contact: str = Field(default="", max_length=200, pattern=r"^[ -~]*$")
     """Your contact address or web page, sent to every server along with this software's name."""
@@ -511,9 +508,9 @@ class PairsSource(Listed):
     """The instruction for pairs that have no `.txt` file of the same name in either folder."""
     shard_records: int = Field(default=256, ge=1)
     """The number of edits per shard."""
-    image_key: str | None = Field(default=None, coerce_numbers_to_str=True, exclude_if=is_none)
+    image_key: str | None = Field(default=None, coerce_numbers_to_str=True)
     """The column of image paths in a list such as `metadata.csv`. If null, the column is detected."""
-    caption_key: str | None = Field(default=None, coerce_numbers_to_str=True, exclude_if=is_none)
+    caption_key: str | None = Field(default=None, coerce_numbers_to_str=True)
     """The instruction's column in a list such as `metadata.csv`, or its key in the `.json` beside an image.
     If null, it is detected, unless `instruction` is set. If empty, no instructions are taken from either.
     """
@@ -585,7 +582,7 @@ class PageFolderSource(Listed):
     """The number of pages per shard."""
     drop_shards: int = Field(default=512, ge=1)
     """The number of shards per drop (data partition). Logos and duplicates are found within a drop."""
-    fetch: Fetch | None = Field(default=None, exclude_if=is_none)
+    fetch: Fetch | None = None
     """The limits for downloading images that a page gives only by URL, or `{}` for the defaults. If null,
     nothing is downloaded, and such images are left out.
     """
@@ -694,7 +691,7 @@ class DialogueColumns(Columns):
     """The column with a system prompt."""
     subset: str | None = None
     """The column with the name of the subset."""
-    choices: Names | None = Field(default=None, exclude_if=is_none)
+    choices: Names | None = None
     """The column with a question's list of choices, or a column for each choice. They are appended to the
     question, and an answer that is a letter or a number from 0 is replaced by its choice.
     """
@@ -745,7 +742,7 @@ class TableSource(Listed):
 
 
 class _TableWithImages(TableSource):
-    fetch: Fetch | None = Field(default=None, exclude_if=is_none)
+    fetch: Fetch | None = None
     """The limits for downloading images that the table gives by URL, or `{}` for the defaults. If null,
     nothing is downloaded, and such rows are rejected.
     """
@@ -960,9 +957,7 @@ _PluginsOnly: Any = Annotated[PluginSource | Mix[PluginSource], _KIND]
 
 def _build_plugin_field(family: str) -> tuple[Any, Any]:
     """Build the field of a family that has no readers of its own, and so accepts only plug-ins."""
-    return _PluginsOnly | None, Field(
-        None, exclude_if=is_none, description=f"{SOURCE_SPECS[family].description}."
-    )
+    return _PluginsOnly | None, Field(None, description=f"{SOURCE_SPECS[family].description}.")
 
 
 @add_fields(SOURCE_SPECS, _build_plugin_field)
@@ -987,7 +982,7 @@ class Sources(Section):
     """Text-only data."""
     thinking: ThinkingSource | None = None
     """Chain-of-thought data: instruction, reasoning and image."""
-    web: WebSource | None = Field(default=None, exclude_if=is_none)
+    web: WebSource | None = None
     """Web pages, which become interleaved documents of their texts and images."""
 
     @model_validator(mode="before")

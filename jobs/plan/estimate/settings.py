@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from operator import not_
-
 from pydantic import Field
 
 from nextscale.infra.config.section import Section
@@ -20,7 +18,7 @@ class Records(Section):
     """The mean megapixels of a record, summed over all its images or frames."""
     text_tokens: float = Field(default=150, ge=0)
     """The mean number of text tokens in a record."""
-    captioned: float = Field(default=0, ge=0, le=1, exclude_if=not_)
+    captioned: float = Field(default=0, ge=0, le=1)
     """The fraction of the images that have a caption, so that no model has to write one."""
     per_shard: float = Field(default=2000, ge=0)
     """The number of records per shard.

@@ -216,5 +216,5 @@ def _world(source: AnyScenes) -> str:
     held_out = "/held-out" if isinstance(source, DrawnForTests) and source.hold_out else ""
     tasks = f"/{digest(source.tasks)[:8]}" if isinstance(source, SceneEditsSource) and source.tasks else ""
     options = source.model_dump(include={"alone", "crowded", "groups", "only"})
-    more = "".join(f"/{name}-{value}" for name, value in options.items())
+    more = "".join(f"/{name}-{value}" for name, value in options.items() if value)
     return f"{source.kind}:{source.seed}/{source.size}{album}{held_out}{tasks}{more}"

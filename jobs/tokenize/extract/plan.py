@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from pathlib import PurePosixPath
 from typing import Any
 
-from nextscale.infra.config.inference import Inference
+from nextscale.infra.config.inference import PLAIN_INFERENCE, Inference
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import SPECS
 from nextscale.infra.files import storage
@@ -40,7 +40,7 @@ class Plan:
     seed: int
     session: str
     """The id of this run of the job, under which attempts are counted; see `jobs.common.runtime.attempts`."""
-    inference: Inference = Inference()  # noqa: RUF009  (frozen)
+    inference: Inference = PLAIN_INFERENCE
     shares: tuple[Share, ...] | None = None
     """The subsets of documents to encode with `tokens.only_used`, or None to encode all documents."""
     cache: str | None = None

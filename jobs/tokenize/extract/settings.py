@@ -3,12 +3,11 @@
 from __future__ import annotations
 
 import math
-from operator import not_
 from typing import Annotated, Literal
 
 from pydantic import Field
 
-from nextscale.infra.config.section import Section, Weights, is_none
+from nextscale.infra.config.section import Section, Weights
 from nextscale.infra.outputs.document import Family
 from nextscale.jobs.common.models.settings import ContextMode
 from nextscale.jobs.pack.settings import Portion
@@ -65,17 +64,17 @@ class Tokens(Section):
     """Offline tokenisation (extraction) of the curated documents."""
 
     self_correction: SelfCorrection = SelfCorrection()
-    views: Views | None = Field(default=None, exclude_if=is_none)
+    views: Views | None = None
     """The augmented crops and flips of each image, such as `{count: 16}`. Null: only the whole image."""
     device: Device = "cpu"
     """The device that encodes images. GPUs round floats differently, so some codes differ."""
-    batch_size: int | None = Field(default=None, ge=1, le=4096, exclude_if=is_none)
+    batch_size: int | None = Field(default=None, ge=1, le=4096)
     """The number of images that are encoded together, such as 32 for tiny images on a CPU.
 
     It affects rounding, and thus a few codes. Null: one image on a CPU. On a GPU, it is up to 16 images and
     32,768 tokens, as far as they fit in the free memory. `inference.batch_size` limits it.
     """
-    only_used: bool = Field(default=False, exclude_if=not_)
+    only_used: bool = False
     """Whether to encode only as many documents as the stages will use.
 
     These are a random sample of the documents that a stage selects, large enough for its `tokens` or `steps`.

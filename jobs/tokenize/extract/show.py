@@ -12,7 +12,7 @@ import pyarrow.parquet as pq
 import torch
 from PIL import Image
 
-from nextscale.infra.config.inference import Inference
+from nextscale.infra.config.inference import PLAIN_INFERENCE
 from nextscale.infra.files import storage
 from nextscale.infra.hardware.machines import count_cores
 from nextscale.infra.outputs.document import ImageSegment
@@ -48,7 +48,7 @@ def decoded_back(
     samples = list(islice(_samples(plan, units, receipts), SAMPLES))
     if not samples or plan.tokenizer is None:
         return {}
-    runner = Runner("cpu", Inference() if plan.settings.tokens.device == "cuda" else plan.inference)
+    runner = Runner("cpu", PLAIN_INFERENCE if plan.settings.tokens.device == "cuda" else plan.inference)
     tokenizer = runner.prepare_tokenizer(load_tokenizer(plan.tokenizer))
     schedules = {schedule.name: schedule for schedule in plan.schedules()}
     originals = []

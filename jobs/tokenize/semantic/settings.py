@@ -6,7 +6,7 @@ from typing import Annotated
 
 from pydantic import Field
 
-from nextscale.infra.config.section import Section, Weights, is_none
+from nextscale.infra.config.section import Section, Weights
 from nextscale.jobs.curate.redaction.settings import Redacting
 
 
@@ -22,7 +22,7 @@ class SemanticEncoder(Section):
 
     If it is set, no encoder is trained, and the tokenizer's semantic branch has this model's type and size.
     """
-    start_from: Annotated[str | None, Weights()] = Field(default=None, exclude_if=is_none)
+    start_from: Annotated[str | None, Weights()] = None
     """A folder with an encoder of the same preset to continue training from, instead of random weights.
 
     `builtin/semantic` comes with this package.

@@ -5,12 +5,11 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from dataclasses import replace
-from operator import not_
 from typing import Annotated, Literal, Self
 
 from pydantic import Field, model_validator
 
-from nextscale.infra.config.section import Section, Weights, is_none
+from nextscale.infra.config.section import Section, Weights
 from nextscale.infra.families import Family
 from nextscale.jobs.common.models.settings import SmallDecoderName
 from nextscale.jobs.tokenize.semantic.settings import SemanticEncoder
@@ -39,7 +38,7 @@ class Level(Section):
 
     For example, SigLIP's 384 pixels are 27 cells of 14, plus 6.
     """
-    pad: bool = Field(default=False, exclude_if=not_)
+    pad: bool = False
     """Whether to pad images with a plain background to the schedule's shape, instead of cropping them.
 
     Other images, such as photos, are still cropped, because a model would learn to generate the bars.
@@ -75,12 +74,12 @@ class TokenizerStage(Section):
     """The number of steps of linear learning rate warm-up."""
     adversarial_start: int | None = Field(default=None, ge=0)
     """The first step that uses the GAN loss (discriminator). Null: the GAN loss is never used."""
-    start_from: Annotated[str | None, Weights()] = Field(default=None, exclude_if=is_none)
+    start_from: Annotated[str | None, Weights()] = None
     """A folder with a tokenizer of the same preset, from which the stage's weights are initialised.
 
     `builtin/joint` and `builtin/decoder` come with this package.
     """
-    extra_families: list[Family] = Field(default=[], exclude_if=not_)
+    extra_families: list[Family] = Field(default=[])
     """More data families, such as `[edit]`, on whose images this tokenizer stage trains in addition to `t2i`.
 
     Add a family if its images have colours or styles that `t2i` lacks. A family that the recipe does not have
@@ -93,7 +92,7 @@ class TokenizerLosses(Section):
 
     reconstruction: float = Field(default=1.0, ge=0)
     """The weight of the mean squared error of pixels in [-1, 1]."""
-    l1: float = Field(default=0.0, ge=0, exclude_if=not_)
+    l1: float = Field(default=0.0, ge=0)
     """The weight of the mean absolute error of pixels. Try 0.3 if you train without the perceptual loss."""
     perceptual: float = Field(default=1.0, ge=0)
     """The weight of the perceptual loss (LPIPS). With 0, no VGG-16 weights are needed."""
@@ -105,12 +104,12 @@ class TokenizerLosses(Section):
     """The weight of the VQ commitment loss, which moves the encoder's outputs towards their codes."""
     semantic: float = Field(default=1.0, ge=0)
     """The weight of the distillation loss: 1 - cosine of the decoded and the teacher's semantic features."""
-    clamp: bool = Field(default=False, exclude_if=not_)
+    clamp: bool = False
     """Whether reconstructions may overshoot pure black and white without a loss, since decoding clamps them.
 
     Plain backgrounds then come out clean after a short training, instead of speckled.
     """
-    margin: float = Field(default=0.0, ge=0, exclude_if=not_)
+    margin: float = Field(default=0.0, ge=0)
     """The weight of a hinge loss that pushes pure black and white beyond the pixel range, to decode exactly.
 
     It implies `clamp`. Try 0.3 for images on a black or white background.
@@ -156,7 +155,7 @@ class TokenizerShared(Section):
     Choose `nextflow` (the paper's), `tokenflow-clipb` or `tokenflow-siglip`, or for CPUs `photo`,
     `thumbnails`, `scenes`, `scenes-128` or `tiny`.
     """
-    sizes: TokenizerSizes | None = Field(default=None, exclude_if=is_none)
+    sizes: TokenizerSizes | None = None
     """Overrides for the preset's sizes."""
     level: str | Annotated[list[str], Field(min_length=1)]
     """The resolution level to train at, or a list of levels. Required without `pretrained`.
@@ -169,13 +168,13 @@ class TokenizerShared(Section):
     With several levels, it applies to the smallest. Larger levels have fewer images per step, with the same
     number of pixels.
     """
-    micro_batch: int | None = Field(default=None, ge=1, exclude_if=is_none)
+    micro_batch: int | None = Field(default=None, ge=1)
     """The number of images per forward pass of a worker at the smallest level, for gradient accumulation.
 
     It affects only the rounding. Null: the worker's whole part of the batch, or on a GPU as many images as
     fit.
     """
-    gradient_checkpointing: bool | None = Field(default=None, exclude_if=is_none)
+    gradient_checkpointing: bool | None = None
     """Whether to recompute activations in the backward pass, for far less memory and a third more compute.
 
     Null: only if a GPU needs it.
@@ -191,9 +190,7 @@ class TokenizerShared(Section):
 
     The EMA weights become the stage's output.
     """
-    codebook_fit: Literal["kmeans", "damped", "dictionary"] = Field(
-        default="kmeans", exclude_if=lambda fit: fit == "kmeans"
-    )
+    codebook_fit: Literal["kmeans", "damped", "dictionary"] = "kmeans"
     """The method that initialises the codebook.
 
     `damped` suits the CPU presets and images with flat areas. `dictionary` picks the codes from the cells of
@@ -247,23 +244,21 @@ class TokenizerShared(Section):
 class Tokenizer(TokenizerShared):
     """The image tokenizer: a pretrained one, a published autoencoder, or up to three training stages."""
 
-    pretrained: Annotated[str | None, Weights()] = Field(default=None, min_length=1, exclude_if=is_none)
+    pretrained: Annotated[str | None, Weights()] = Field(default=None, min_length=1)
     """A pretrained tokenizer to use frozen, instead of training one.
 
     Give `builtin`, an exported model (a folder or Hugging Face name), a folder written by `import-tokenizer`,
     or a checkpoint file of TokenFlow, VAR or Switti (`owner/name/file` on Hugging Face). No other key is then
     needed, and the keys of the three stages are ignored.
     """
-    autoencoder: Annotated[str | None, Weights("pipeline")] = Field(
-        default=None, min_length=1, exclude_if=is_none
-    )
+    autoencoder: Annotated[str | None, Weights("pipeline")] = Field(default=None, min_length=1)
     """A diffusers `AutoencoderKL` or `AutoencoderTiny` to use frozen, so that only a codebook is fitted.
 
     Examples are `stabilityai/sd-vae-ft-mse` and a pipeline's `owner/name/vae`. The codebook has
     `sizes.codebook_size` codes (default: 1,024), and is fitted at `level` (default: the first level in use).
     The three stages are ignored, and `pretrained` takes precedence.
     """
-    small_decoder: SmallDecoderName = Field(default=None, min_length=1, exclude_if=is_none)
+    small_decoder: SmallDecoderName = Field(default=None, min_length=1)
     """A fast approximation of a published autoencoder's decoder, for GRPO's rollouts and training previews.
 
     Give `small-decoder`, which is shipped for `stabilityai/sd-vae-ft-mse`, or the folder or Hugging Face name
@@ -279,7 +274,7 @@ class Tokenizer(TokenizerShared):
     change, until `nextscale run --rebuild 'tokenizer/*'`.
     """
     semantic: SemanticEncoder = SemanticEncoder()
-    keep_semantic: bool = Field(default=False, exclude_if=not_)
+    keep_semantic: bool = False
     """Whether to build the asset `tokenizer/semantic` even if neither `joint` nor curation needs it."""
     pixel: TokenizerStage | None = None
     """Training stage 1: the pixel branch alone, so that the semantic branch does not dominate later.
@@ -398,5 +393,5 @@ class TokenizerEvaluationSettings(Section):
     evaluation: TokenizerEvaluation
     levels: dict[str, Level]
     vgg16: Annotated[str | None, Weights("path")]
-    min_psnr: float | None = Field(default=None, exclude_if=is_none)
+    min_psnr: float | None = None
     """The minimum PSNR for a pretrained tokenizer, which has no training whose check would enforce it."""

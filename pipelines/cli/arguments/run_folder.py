@@ -33,7 +33,7 @@ from nextscale.jobs.ingest.sources.settings import Mix, Source
 from nextscale.pipelines.api.console import PLAIN_WIDTH
 from nextscale.pipelines.api.suggested_commands import command, shorten_path
 from nextscale.pipelines.workspace.home import Workspace, _find_stored
-from nextscale.pipelines.workspace.recipes.drafting import open_layers, shipped_recipes, start_draft
+from nextscale.pipelines.workspace.recipes.drafting import shipped_recipes, start_draft
 from nextscale.pipelines.workspace.recipes.fit_finetune import has_placeholder
 
 if TYPE_CHECKING:
@@ -224,7 +224,7 @@ def _normalise(uri: str) -> str:
 
 def _reads_folder(workspace: Workspace, uri: str, stored: Folders, found: Folders) -> bool:
     """Return whether a home reads a folder, apart from the sources that the user has removed or added."""
-    layers = open_layers(workspace.home, workspace).find_layers(recipe_id(workspace.recipe))
+    layers = workspace.find_layers()
     removed = {
         one.key.removeprefix("sources.") for one in (layers.settings if layers else ()) if one.value is None
     }

@@ -9,7 +9,6 @@ from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from typing import TYPE_CHECKING
 
-from nextscale.assets.compat.legacy_outputs import is_stand_in
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.forgotten import read_forgotten
 from nextscale.assets.home.history.origins import find_origin
@@ -68,7 +67,7 @@ def _inputs(
 
     Only inputs whose asset is in `keys` are followed.
     """
-    current = {place.folder: place for place in places if not is_stand_in(place)}
+    current = {place.folder: place for place in places if not place.is_borrowed}
     found, seen = defaultdict[str, list[str]](list), set[str]()
     waiting = [folder for folders in start.values() for folder in folders]
     while waiting:

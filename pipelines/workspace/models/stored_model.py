@@ -1,4 +1,4 @@
-"""Describe a model that was trained in a home, under any recipe and release.
+"""Describe a model that was trained in a home, under any recipe.
 
 `StoredModel` finds the model's recipe, tokenizer, decoders, checkpoints and evaluations.
 """
@@ -38,8 +38,8 @@ from nextscale.jobs.generate.serve.settings import Trained
 from nextscale.jobs.ingest.sources.settings import Drawn, SceneTextsSource
 from nextscale.jobs.reinforce.settings import NAME as RL
 from nextscale.jobs.tokenize.diffusion.settings import Refiner
-from nextscale.pipelines.compat.unrecorded_models import have_same_codes, likely_recipe, nearest_tokenizer
 from nextscale.pipelines.workspace.models.labels import Label, change_label, read_labels, run_of
+from nextscale.pipelines.workspace.models.unrecorded import have_same_codes, likely_recipe, nearest_tokenizer
 
 if TYPE_CHECKING:
     from nextscale.assets.home.history.stored import StoredOutput

@@ -15,25 +15,22 @@ from dataclasses import replace
 from pathlib import Path
 
 from nextscale.assets.home.history.fit import Fit
-from nextscale.assets.home.history.layers import INCLUDE_FORMAT, HomeLayers, Layers, RecipeFile, read_layers
+from nextscale.assets.home.history.layers import HomeLayers, Layers, RecipeFile, freeze_recipe, read_layers
 from nextscale.assets.home.history.recipes import read_archived, recipe_id
-from nextscale.infra.compat.moved_recipes import follow_recipe_move
+from nextscale.assets.home.home_file import read_home_file
 from nextscale.infra.config import yaml_model
 from nextscale.infra.config.settings import resolve_home
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.notices import Notice, warn
 from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.formats import DEFAULT_FORMAT
 from nextscale.jobs.common.recipe.includes import SHIPPED as SHIPPED
 from nextscale.jobs.common.recipe.includes import list_shipped_files as list_shipped_files
 from nextscale.jobs.common.recipe.includes import read_included
 from nextscale.jobs.common.recipe.merge import Setting, is_within, overlaps
-from nextscale.pipelines.compat.earlier_defaults import keep_earlier_defaults
-from nextscale.pipelines.compat.earlier_layers import infer_layers
 from nextscale.pipelines.workspace.home import Workspace, _find_stored, resume
 from nextscale.pipelines.workspace.recipes.anchoring import find_anchors
-from nextscale.pipelines.workspace.recipes.layer_matching import freeze_recipe, match_recipe
+from nextscale.pipelines.workspace.recipes.layer_matching import match_recipe
 from nextscale.pipelines.workspace.recipes.plugin_trust import trust_named_plugins
 from nextscale.pipelines.workspace.recipes.recipe_choice import follow_settings, open_choice
 from nextscale.pipelines.workspace.recipes.recipe_draft import Draft
@@ -97,15 +94,6 @@ def adopt_recipe(home: str, recipe: Recipe, origin: str) -> Workspace:
     return workspace
 
 
-def open_layers(home: str, stored: Workspace | None) -> HomeLayers:
-    """Return a home's layers. A home that has stored none gets those that its recipes imply.
-
-    Raises:
-        UserError: the file of the layers is damaged, or a newer release wrote it.
-    """
-    return read_layers(home) or infer_layers(home, stored, SHIPPED)
-
-
 def start_draft(
     home: str | None, recipe: str | None, overrides: Sequence[str] = (), unset: Sequence[str] = ()
 ) -> Draft:
@@ -124,12 +112,12 @@ def start_draft(
     """
     place, given = resolve_home(home), [Setting.parse(one) for one in overrides]
     stored = resume(home) if recipe is None else _find_stored(place)
-    known = open_layers(place, stored)
+    known = read_layers(place) or HomeLayers()
     archived = _find_archived(stored, recipe) if stored and recipe else None
     if recipe is not None and archived is None:
         if unset:
             raise UserError("a named recipe starts without earlier settings", "--unset", "Leave out --recipe")
-        return replace(_start_from_file(place, recipe, stored, known), given=given)
+        return replace(_start_from_file(place, recipe, stored, known, given), given=given)
     assert stored is not None
     started = _restore(stored, known)
     if archived:
@@ -140,38 +128,40 @@ def start_draft(
     return replace(started, given=given, anchors=anchors)
 
 
-def finish_draft(started: Draft) -> Workspace:
+def finish_draft(finished: Draft) -> Workspace:
     """Resolve a draft into a workspace, with the layers that `Workspace.keep_recipe` will store.
 
     Raises:
         UserError: the recipe is invalid.
     """
-    finished, recipe = keep_earlier_defaults(started, started.resolve(warns=True))
+    recipe = finished.resolve(warns=True)
     trust_named_plugins(finished, recipe)
     layers = _record_layers(finished, recipe)
     return Workspace(
-        finished.home, recipe, finished.layers.fit, layers=layers, fit_problem=started.fit_problem
+        finished.home, recipe, finished.layers.fit, layers=layers, fit_problem=finished.fit_problem
     )
 
 
-def _start_from_file(home: str, recipe: str, stored: Workspace | None, known: HomeLayers) -> Draft:
+def _start_from_file(
+    home: str, recipe: str, stored: Workspace | None, known: HomeLayers, given: Sequence[Setting]
+) -> Draft:
     """Start a draft from a user's file, or from a shipped recipe as the home first ran it."""
     files = list_shipped_files()
     if recipe in files:  # A shipped recipe takes precedence over a file of the same name.
         shipped, path = recipe, str(files[recipe])
-    elif os.path.isfile(path := follow_recipe_move(recipe)):
+    elif os.path.isfile(path := recipe):
         is_shipped = Path(path).resolve() in (one.resolve() for one in files.values())
         shipped = Path(path).name * is_shipped
     else:
         names = sorted(files, key=lambda name: files[name].parent != SHIPPED)
         fix = f"Use a YAML file, or the name of a shipped recipe: {', '.join(names)}"
         raise UserError("no such recipe", recipe, fix)
+    name = next((f"name={one.value}" for one in reversed(given) if one.key == "name" and shipped), "")
+    shipped = name if name in known.shipped else shipped
     file = known.shipped.get(shipped) or read_recipe_file(path, known)
-    if file.included:
-        known = known.model_copy(update={"format": INCLUDE_FORMAT})
-    if stored:
-        file = file.model_copy(update={"assumed_format": min(stored.recipe.format, DEFAULT_FORMAT)})
-    started = Draft(home, Layers(file=file), stored=stored, known=known, is_named=True)
+    started = Draft(
+        home, Layers(file=file), stored=stored, known=known, home_file=read_home_file(home), is_named=True
+    )
     if shipped:
         started = started.with_known(shipped={shipped: file} | known.shipped)
     return open_choice(replace(started, is_own_file=not shipped), _read_shipped)
@@ -201,11 +191,8 @@ def read_recipe_file(path: str, known: HomeLayers | None = None) -> RecipeFile:
 def _restore(stored: Workspace, known: HomeLayers) -> Draft:
     """Return the draft that gives the home's stored recipe, even if that recipe was edited since."""
     layers = known.find_layers(recipe_id(stored.recipe))
-    started = Draft(
-        stored.home, layers or freeze_recipe(stored.home, stored.recipe), stored=stored, known=known
-    )
-    if started.layers.is_inferred:
-        return match_recipe(started.with_layers(is_inferred=False), stored.recipe, "an earlier run")
+    layers, home_file = layers or freeze_recipe(stored.home, stored.recipe), read_home_file(stored.home)
+    started = Draft(stored.home, layers, stored=stored, known=known, home_file=home_file)
     anchors = find_anchors(started.merged.values, stored.recipe)
     return match_recipe(replace(started, anchors=anchors), stored.recipe, _EDITED)
 
@@ -248,8 +235,7 @@ def _take_back(settings: Sequence[Setting], key: str, recipe: Recipe) -> list[Se
 def _record_layers(finished: Draft, recipe: Recipe) -> HomeLayers:
     """Return what the home should store as its layers once it has the draft's recipe."""
     known, file = finished.known, finished.layers.file
-    assumed = None if "format" in finished.written else recipe.format
-    file = file.model_copy(update={"path": storage.absolute(file.path), "assumed_format": assumed})
+    file = file.model_copy(update={"path": storage.absolute(file.path)})
     layers = finished.layers.with_settings(finished.given)
     layers = layers.model_copy(update={"file": file, "recipe": recipe_id(recipe)})
     if layers == known.current:

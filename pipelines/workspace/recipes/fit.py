@@ -7,7 +7,7 @@ once and stored in the home, so new images, another machine or a later release d
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
 
 from nextscale.assets.home.history.fit import Fit
@@ -16,10 +16,9 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.hardware.precision import advise_fp32, cpu_has_bf16
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.fit_section import RecipeNeeds
-from nextscale.pipelines.compat.earlier_commands import keep_earlier_reading
 from nextscale.pipelines.workspace.home import Workspace, resume
 from nextscale.pipelines.workspace.recipes.anchoring import anchor_recipe
-from nextscale.pipelines.workspace.recipes.drafting import finish_draft, open_layers, start_draft
+from nextscale.pipelines.workspace.recipes.drafting import finish_draft, start_draft
 from nextscale.pipelines.workspace.recipes.fit_choice import (
     add_rules_for_videos,
     choose_fit,
@@ -84,6 +83,9 @@ def apply_fit(
     gpus: int | None = None,
 ) -> Draft:
     """Add the layers of the fit and the base model to a draft. `draft_with_fit` describes the arguments."""
+    if asked and draft.layers.file.is_frozen and not draft.fit_section.has_choices:
+        _require_same_size(draft, asked)
+        asked = None
     draft = choose_recipe(draft, asked, has_gpu, gpus)
     section = draft.fit_section
     if asked and not (section.pixels or (section.rules and asked in ("auto", "off"))):
@@ -91,7 +93,7 @@ def apply_fit(
         raise UserError(what, "--fit", "Leave it out, or add --recipe photos or --recipe folder")
     draft = adapt_to_sources_and_model(draft)
     if not section.has_choices:
-        return keep_earlier_reading(draft.with_layers(fit=None))
+        return draft.with_layers(fit=None)
     is_kept = True
     if asked or draft.is_named or draft.fit_key != _find_stored_key(draft):
         fit = find_kept_fit(draft, asked)
@@ -106,7 +108,20 @@ def apply_fit(
     draft = follow_longer_stages(draft, survey_images) if is_kept else draft
     if asked not in (None, "off") and (key := draft.find_changed(draft.fit_section.assumes)):
         raise UserError(f"cannot be combined with {key}", "--fit", f"Leave one out, or add --unset {key}")
-    return keep_earlier_reading(draft)
+    return draft
+
+
+def _require_same_size(draft: Draft, asked: str) -> None:
+    """Raise a `UserError` if `--fit` asks for another size in a recipe that has its values without a fit."""
+    sides = [math.isqrt(level.pixels) for level in draft.resolve().levels.values()]
+    if asked not in ("auto", "off") and not (asked.isdecimal() and _has_size(sides, int(asked))):
+        what = "this home keeps the recipe as it last ran, without the rules for another size"
+        raise UserError(what, "--fit", "Leave it out, or use a new home")
+
+
+def _has_size(sides: Iterable[int], pixels: int) -> bool:
+    # With several aspect ratios, the largest image has a little more than the square's pixels.
+    return any(pixels <= side < 1.2 * pixels for side in sides)
 
 
 def describe_fit(draft: Draft, recipe: Recipe) -> str:
@@ -115,14 +130,14 @@ def describe_fit(draft: Draft, recipe: Recipe) -> str:
         return "fit: provisional, because the cluster's machines are not known. A run would not start"
     fit, section = draft.layers.fit, draft.fit_section
     if fit is None:
-        return ""
+        is_frozen = draft.layers.file.is_frozen
+        return f"fit: this home keeps {recipe.name} as it last ran, with the settings of that run" * is_frozen
     if fit.parts and (key := draft.find_changed(section.assumes)):
         return f"fit: off, since you set {key}, from which its values are derived"
     if not section.pixels:
         return f"fit: {fit.reason}. To change it: --fit auto or off{_describe_growth(draft, fit)}"
     sides = {math.isqrt(level.pixels) for level in recipe.levels.values()}
-    # With several aspect ratios, the largest image has a little more than the square's pixels.
-    is_kept = fit.pixels is None or any(fit.pixels <= side < 1.2 * fit.pixels for side in sides)
+    is_kept = fit.pixels is None or _has_size(sides, fit.pixels)
     size = f"{fit.pixels} pixels" if fit.pixels else "off"
     size += "" if is_kept else ", but you have changed the level"
     options = f"--fit {', '.join(map(str, section.pixels))}, auto or off"
@@ -205,7 +220,7 @@ def _find_stored_key(draft: Draft) -> str:
 
 def _reopen(stored: Workspace) -> Workspace:
     """Return a home's stored recipe with its fit. It is not resolved again, so its base model may be gone."""
-    layers = open_layers(stored.home, stored).find_layers(recipe_id(stored.recipe))
+    layers = stored.find_layers()
     recipe = anchor_recipe(stored.recipe, stored.recipe_path, stored.home, stored)
     return Workspace(stored.home, recipe, layers.fit if layers else None)
 

@@ -7,10 +7,8 @@ from contextlib import suppress
 from dataclasses import replace
 from typing import Any
 
-from nextscale.assets.home.history.layers import Layers, RecipeFile
-from nextscale.assets.home.history.recipes import CURRENT, recipe_bytes
+from nextscale.assets.home.history.layers import freeze_recipe
 from nextscale.infra.errors import UserError
-from nextscale.infra.files import storage
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.merge import is_within, make_settings
 from nextscale.pipelines.workspace.recipes.anchoring import find_anchors
@@ -72,8 +70,3 @@ def _select_causes(draft: Draft, recipe: Recipe, changes: dict[str, Any]) -> dic
     # One changed assumption can leave out a rule that sets another assumed key, which then needs no setting.
     first = next((key for key in ("model.pretrained", *section.assumes) if key in causes), None)
     return {key: value for key, value in causes.items() if first in (None, key) or key not in assumed}
-
-
-def freeze_recipe(home: str, recipe: Recipe) -> Layers:
-    """Return layers whose file is a complete recipe, as a home stores it."""
-    return Layers(file=RecipeFile(path=storage.join(home, CURRENT), text=recipe_bytes(recipe).decode()))

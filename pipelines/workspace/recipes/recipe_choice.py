@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import replace
 
-from nextscale.assets.home.history.layers import CHOICE_FORMAT, Choice, RecipeFile
+from nextscale.assets.home.history.layers import Choice, RecipeFile
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import FAMILIES, TEXT_ONLY
 from nextscale.jobs.common.recipe.merge import get_value
@@ -45,9 +45,7 @@ def open_choice(draft: Draft, read_shipped: Callable[[str], RecipeFile | None]) 
             raise UserError(f"no recipe {name!r} is shipped", draft.locate("fit.choose"), "Check the name")
         files[name] = file
     choice = draft.known.choices.get(draft.fit_key) or Choice(key=draft.fit_key, section=section)
-    opened = draft.with_known(
-        shipped=draft.known.shipped | files, format=max(draft.known.format, CHOICE_FORMAT)
-    )
+    opened = draft.with_known(shipped=draft.known.shipped | files)
     return replace(opened.with_layers(file=files[section.scratch], choice=choice), is_own_file=False)
 
 

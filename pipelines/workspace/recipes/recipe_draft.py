@@ -15,10 +15,12 @@ from pydantic import BaseModel
 
 from nextscale.assets.home.history.fit import Fit
 from nextscale.assets.home.history.layers import HomeLayers, Layers
+from nextscale.assets.home.home_file import HomeFile
 from nextscale.infra.config import yaml_model
 from nextscale.infra.config.safe_yaml import copy_values
 from nextscale.infra.errors import UserError
 from nextscale.infra.outputs.manifest import digest
+from nextscale.jobs.common.fingerprints.baseline import KeptDefaults, list_changed_defaults
 from nextscale.jobs.common.models.finetune_defaults import FILE as FINETUNE_FILE
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.defaults import find_default
@@ -38,6 +40,7 @@ from nextscale.jobs.common.recipe.merge import (
     merge,
     overlaps,
 )
+from nextscale.pipelines.migrate.recipe_formats import convert_recipe, keeps_default_entries
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.models.resolve import expand_start_names
 from nextscale.pipelines.workspace.recipes.anchoring import Anchor, anchor_recipe, apply_anchors
@@ -65,6 +68,10 @@ class Draft:
     """The home with its stored recipe, or None for a new home."""
     known: HomeLayers = field(default_factory=HomeLayers, repr=False)
     """The layers that the home has stored, with any shipped file or fit that this draft adds."""
+    home_file: HomeFile = field(
+        default_factory=lambda: HomeFile(defaults=list_changed_defaults()), repr=False
+    )
+    """The home's file, with the defaults that the home keeps."""
     is_named: bool = False
     """Whether the command names the recipe, so that the draft starts from its file."""
     is_own_file: bool = False
@@ -129,6 +136,12 @@ class Draft:
         """The values of all layers, with their origins."""
         return self._merge(self._automatic_layers, self._list_user_layers())
 
+    @cached_property
+    def defaults(self) -> KeptDefaults:
+        """The defaults that the home or the recipe's format has in place of the code's."""
+        of_format = convert_recipe(self.merged.values, self.home_file.recipe_format)[1]
+        return KeptDefaults(self.home_file.defaults, of_format)
+
     def resolve(self, warns: bool = False) -> Recipe:
         """Validate the merged values, and return the recipe with absolute paths and no `fit` section.
 
@@ -140,11 +153,12 @@ class Draft:
         """
         values, targets = apply_anchors(self.merged.values, self.anchors)
         values = expand_start_names(self.home, {key: one for key, one in values.items() if key != "fit"})
+        values = convert_recipe(values, self.home_file.recipe_format)[0]
         layers = [*self._automatic_layers, *self._list_user_layers()]
         context = {
             "path": self.layers.file.path,
             "home": self.home,
-            "assumed_format": self.layers.file.assumed_format,
+            **self.defaults.context,
             "written": self.written | {"anchored": targets},
             "overridden": [one.key for one in _join(layers)],
             "chosen": self._list_chosen_keys(),
@@ -165,14 +179,17 @@ class Draft:
         return [key for key in keys if ".mixture" not in key or self.find_changed([key])]
 
     def _merge(self, automatic: Sequence[Layer], own: Sequence[Layer]) -> Merged:
-        number = str(self.written.get("format"))
         layers = [Layer("file", self.layers.file.kept), *automatic, *own]
-        return merge(self.written, layers, keeps_defaults=number.isdecimal() and int(number) >= 3)
+        return merge(self.written, layers, keeps_default_entries(self.written, self.home_file.recipe_format))
 
     def _list_user_layers(self) -> list[Layer]:
         """Return the user's earlier and new settings, without a `null` for a source that the fit replaces."""
         # With `fit.sources`, the fit provides a placeholder if the user wants no `t2i` source.
-        replaced = self.layers.adaptations.keys() & {"sources.t2i"}
+        # A frozen recipe has that placeholder in its file.
+        has_placeholder = "sources.t2i" in self.layers.adaptations or get_value(
+            self.written, "sources.t2i.parts.placeholder"
+        )
+        replaced = ["sources.t2i"] if has_placeholder else []
         kept = [
             one for one in self.layers.settings if not any(is_within(one.key, new.key) for new in self.given)
         ]

@@ -11,12 +11,12 @@ from typing import Any
 from pydantic import BaseModel
 
 from nextscale.assets.home.history.layers import Layers, RecipeFile
-from nextscale.assets.home.history.recipes import CURRENT, _as_yaml
+from nextscale.assets.home.history.recipes import _as_yaml
 from nextscale.infra.config import yaml_model
+from nextscale.infra.config.section import TAGS, get_default
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.defaults import TAGS, get_default
-from nextscale.jobs.common.recipe.formats import upgrade
+from nextscale.jobs.common.recipe import FORMAT, Recipe
+from nextscale.jobs.common.recipe.implied import fill_implied_defaults
 from nextscale.jobs.common.recipe.inherited import inherit
 from nextscale.jobs.common.recipe.merge import (
     LayerName,
@@ -66,7 +66,7 @@ def list_values(draft: Draft, recipe: Recipe, key: str | None = None) -> list[Re
         require_key(recipe, key, "KEY")
     values = apply_anchors(draft.merged.values, draft.anchors)[0]
     inherited = inherit(values, draft.written, draft.home)
-    upgraded, found = upgrade(inherited | {"format": recipe.format}, {})[0], []
+    implied, kept, found = fill_implied_defaults(inherited), dict(_list_kept_defaults(draft, recipe)), []
     for name, value, is_default in _walk("", recipe, None):
         if key is not None and not overlaps(name, key):
             continue
@@ -76,13 +76,24 @@ def list_values(draft: Draft, recipe: Recipe, key: str | None = None) -> list[Re
             layer, source = "base model", f"base model {recipe.model.pretrained}"
         elif is_default:
             layer, source = "default", "default"
-        elif name == "format" or get_value(upgraded, name, ...) is not ...:
-            layer, source = "default", f"default of format {recipe.format}"
+        elif is_same_value(kept.get(name, ...), value):
+            layer, source = "default", "earlier default, which the home or the format keeps"
         else:
-            layer, source = "derived", "derived from another value"
+            is_implied = get_value(implied, name, ...) is not ...
+            layer, source = (
+                ("default", "default") if is_implied else ("derived", "derived from another value")
+            )
         if key is not None or not is_default or layer in ("user", "fit"):
             found.append(RecipeValue(name, value, layer, source))
     return found
+
+
+def _list_kept_defaults(draft: Draft, node: Any, prefix: str = "") -> Iterator[tuple[str, Any]]:
+    """Yield the dotted key and the value of each default that a draft has in place of the code's."""
+    if isinstance(node, BaseModel):
+        yield from ((prefix + name, one) for name, one in draft.defaults.list_values(type(node)).items())
+    for name, child in dict(node).items() if isinstance(node, BaseModel | dict) else ():
+        yield from _list_kept_defaults(draft, child, f"{prefix}{name}.")
 
 
 def require_key(recipe: Recipe, key: str, where: str, preferred: Sequence[str] = ()) -> None:
@@ -114,9 +125,9 @@ def format_short_recipe(recipe: Recipe, home: str) -> str:
 
     The text has no `fit` section, so it gives the same recipe on any machine and in any home.
     """
-    values: Values = {"format": recipe.format}
+    values: Values = {"format": FORMAT}
     changes = {key: value for key, value, is_default in _walk("", recipe, None) if not is_default}
-    # The base model, the format and other keys can change a default, which must then be spelt out.
+    # The base model and other keys can change a default, which must then be spelt out.
     for _ in range(_MAX_ROUNDS):
         for key, value in changes.items():
             yaml_model._set(values, key, value)
@@ -169,6 +180,6 @@ def _describe_origin(draft: Draft, key: str, value: Any, origin: Origin) -> tupl
         return layer, f"base model {setting.origin}"
     if setting or layer == "default":
         return layer, setting.origin if setting else "default"
-    if draft.layers.file.path.endswith(f"/{CURRENT}") and not draft.is_named:
+    if draft.layers.file.is_frozen:
         return layer, "the recipe that the home stored"
     return layer, os.path.basename(draft.locate(key))

@@ -124,11 +124,7 @@ def differences(baseline: Recipe, variant: Recipe) -> dict[str, tuple[Any, Any]]
         elif one != other:
             yield key.removeprefix("."), (one, other)
 
-    # A recipe without labels omits their section, which would then differ as a whole.
-    values = (
-        _values(one) | {"code_revisions": one.code_revisions.model_dump()} for one in (baseline, variant)
-    )
-    found = dict(compare("", *values))
+    found = dict(compare("", _values(baseline), _values(variant)))
     orders = list(baseline.stages), list(variant.stages)
     return found if orders[0] == orders[1] else {"stages": orders} | found
 

@@ -88,7 +88,18 @@ def disk(tmp_path, tmp_path_factory):
         yield disk
 
 
+def test_a_home_that_cannot_be_migrated_on_a_full_disk_is_left_as_it_was(disk):
+    before = {path: path.read_bytes() for path in (disk.files / "home").rglob("*") if path.is_file()}
+    disk.fill()
+    (refused,) = disk.run(["status"])
+    assert refused.code == 1
+    assert f"{disk.mount}/home/" in refused.errors
+    assert "the disk is full" in refused.errors
+    assert {path: path.read_bytes() for path in (disk.files / "home").rglob("*") if path.is_file()} == before
+
+
 def test_reading_and_cleaning_need_no_space(disk, tmp_path):
+    disk.run(["status"])  # This migrates the home.
     disk.fill()
     reading = [
         ["status"],

@@ -221,7 +221,8 @@ def open_checkpoint(place: CheckpointRef, world: World, config: TransformerConfi
     if not place.receipts or not world.all(_is_intact(place, world)):
         if not place.has_pt:
             return None
-        from nextscale.jobs.compat.pt_checkpoints import read_pt  # imports transformers, which takes seconds
+        # This module imports transformers, which takes seconds.
+        from nextscale.jobs.common.training.checkpoints.pt_format import read_pt
 
         return Saved(*read_pt(place.run, place.folder, world, config))
     names = [name for receipt in place.receipts for name in receipt.sha256 if name != METRICS_FILE]

@@ -13,7 +13,6 @@ from nextscale.jobs.common.recipe import read_recipe
 RECIPES = Path(__file__).parents[4] / "pipelines/recipes"
 SCHEMA = json.loads((RECIPES / "recipe.schema.json").read_text())
 SMALLEST = """
-format: 2
 name: small
 sources: {t2i: {uri: ./images}}
 levels: {256: {schedule: table14, scales: 12}}

@@ -26,7 +26,6 @@ from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.recipes.drafting import begin, draft
 
 RECIPE = """
-format: 2
 name: mine
 sources: {t2i: {kind: scenes, count: 8}}
 levels: {small: {schedule: [1, 2, 3, 4], cell: 8}}

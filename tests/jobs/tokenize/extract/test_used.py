@@ -95,7 +95,6 @@ def test_a_stage_reads_the_drops_that_it_names_and_all_of_other_families():
 def test_a_run_packs_enough_loses_nothing_and_keeps_the_other_level(tmp_path):
     stage = {"learning_rate": 1e-3, "packs_per_step": 1, "packing": {"max_tokens": 512, "min_balance": 0}}
     recipe = {
-        "format": 2,
         "name": "used",
         "sources": {"t2i": {"kind": "scenes", "count": 200, "shard_records": 100, "drop_shards": 1}},
         "curation": {"t2i": {"filters": {"min_entropy": 0, "max_border": 1, "max_frame": 1}}},

@@ -27,7 +27,6 @@ def recipe_with(sizes=SIZES, curation=None, **stages):
     tokenizer = {"preset": "tiny", "sizes": sizes, "level": "only", "batch_size": 2, "workers": 1}
     return Recipe.model_validate(
         {
-            "format": 2,
             "name": "pixels",
             "sources": {"t2i": {"kind": "scenes", "count": 8}},
             "curation": curation or {},

@@ -37,7 +37,6 @@ COMMIT = "c" * 40
 def recipe_with(name, cell=8, schedule=(1, 2, 4), **more):
     stage = {"level": "only", "steps": 1, "learning_rate": 1e-3, "packing": {"max_tokens": 128}}
     values = {
-        "format": 2,
         "name": "imported",
         "sources": {"t2i": {"kind": "scenes", "count": 8}},
         "levels": {
