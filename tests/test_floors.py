@@ -378,10 +378,8 @@ def test_the_planner_is_above_the_declarations() -> None:
     rooms = ["home", "execution", "planner"]
     for path in (ROOT / "assets").rglob("*.py"):
         own = path.relative_to(ROOT / "assets").parts[0]
-        if own in rooms:
-            above = rooms[rooms.index(own) + 1 :]
-        else:
-            above = rooms[1:] if own == "lineage" else rooms
+        own = "home" if own == "lineage" else own
+        above = rooms[rooms.index(own) + 1 :] if own in rooms else rooms
         used = _modules_imported(path, ROOT)
         assert not [one for one in used if _within(one, {f"nextscale.assets.{room}" for room in above})], path
 

@@ -44,8 +44,8 @@ UNSAFE = (
     ("assets/home/home_file.py", "FORMAT = 2", "FORMAT = 3"),
     (
         "pipelines/migrate/unsafe_defaults.py",
-        "Sequence[UnsafeDefault] = ()",
-        "Sequence[UnsafeDefault] = [UnsafeDefault(3, 'Stage', 'decay_embeddings', True, 'embeddings exploded')]",
+        "] = ()",
+        "] = [UnsafeDefault(3, 'Stage', 'decay_embeddings', True, 'embeddings exploded')]",
     ),
 )
 
@@ -63,7 +63,8 @@ def make_next_release(folder, edits):
     for layer in ("assets", "infra", "jobs", "pipelines"):
         shutil.copytree(ROOT / layer, package / layer)
     for path, old, new in edits:
-        assert old in (text := (package / path).read_text())
+        text = (package / path).read_text()
+        assert old in text
         (package / path).write_text(text.replace(old, new, 1))
     return lambda *commands: run_commands(commands, env=os.environ | {"PYTHONPATH": str(package.parent)})
 

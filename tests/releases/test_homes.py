@@ -148,18 +148,9 @@ def test_a_finished_home_opens_and_no_stored_file_changes(old):
     assert packed == {tokens[number].sample_id for number in range(kept)}
 
     assert old.run() == []
-    recipe = {
-        old.home / "recipes/current.yaml",
-        old.home / "recipes/home",
-        old.home / "recipes/layers.json",
-        *old.home.glob("raw/*/stamps/*"),
-    }  # they name the project's new place, and the new inodes of its files
-    assert {path: one for path, one in stored.items() if path not in recipe}.items() <= old.files().items()
+    stamps = {*old.home.glob("raw/*/stamps/*")}  # They have the new inodes of the project's files.
+    assert {path: one for path, one in stored.items() if path not in stamps}.items() <= old.files().items()
     assert old.status() == outputs
-    if old.release == "0.1.1":  # which refuses keys that it does not know
-        assert (old.home / "recipes/current.yaml").read_text() == theirs.replace(
-            MADE_IN, str(old.home.parent)
-        )
     assert old.json("trace", "./images/04.png")["documents"][0]["sample_id"] == document["sample_id"]
 
 

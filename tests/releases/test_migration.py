@@ -131,11 +131,8 @@ def test_a_full_disk_leaves_the_home_as_it_was(open_project, monkeypatch, name):
             raise OSError(errno.ENOSPC, "No space left on device")
         replace(source, target)
 
-    with (
-        monkeypatch.context() as patch,
-        pytest.raises(UserError, match=f"/{name}: the disk is full.* not migrated"),
-    ):  # noqa: PT012
-        patch.setattr(os, "replace", replace_unless_full)
+    monkeypatch.setattr(os, "replace", replace_unless_full)
+    with pytest.raises(UserError, match=f"/{name}: the disk is full.* not migrated"):
         open_home()
     assert (read_files("home"), held_files.FILES) == (before, {})
 
