@@ -68,7 +68,8 @@ class Rule:
 
     def describe(self, defaults: Section) -> str:
         """Format the rule as a table row for docs/reference/rules.md, with its setting's default."""
-        default = _format_number(getattr(defaults, self.setting))
+        value = getattr(defaults, self.setting)
+        default = value if isinstance(value, str) else _format_number(value)
         return f"| `{self.reason}` | {self.about} | `{self.setting}: {default}` |"
 
 

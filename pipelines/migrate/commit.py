@@ -8,6 +8,7 @@ which the next command completes after a kill.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
+from pathlib import Path
 
 from nextscale.assets.home.home_file import FILE, HomeFile, format_home_file
 from nextscale.infra.errors import UserError
@@ -22,8 +23,7 @@ def commit_files(home: str, files: Mapping[str, bytes]) -> None:
     """
     own = storage.join(home, FILE)
     paths = sorted(uri.removeprefix(f"{home}/") for uri in files if uri != own)
-    for leftovers in ("recipes", "raw"):
-        storage.clear_unfinished(storage.join(home, leftovers))
+    _clear_unfinished(home)
     staged = []
     try:
         for uri, data in files.items():
@@ -46,6 +46,14 @@ def move_staged_files(home: str, paths: Iterable[str]) -> None:
     for uri in (storage.join(home, path) for path in (*paths, FILE)):
         if storage.exists(staged := _locate_staged(uri)):
             storage.move(staged, uri)
+
+
+def _clear_unfinished(home: str) -> None:
+    """Remove the temporary files of a killed migration, without walking the home's outputs."""
+    for folder in ("recipes", "raw"):
+        storage.clear_unfinished(storage.join(home, folder))
+    for path in () if storage.is_remote(home) else Path(home).glob(f"{storage.TEMPORARY_PREFIX}[0-9a-f]*"):
+        storage.tidy(str(path))
 
 
 def _locate_staged(uri: str) -> str:

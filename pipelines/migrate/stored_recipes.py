@@ -198,7 +198,9 @@ def _convert_layers(home: str, current: Recipe, older: dict[str, Recipe], ids: d
         ids: the new id of each archived recipe by its old id.
     """
     uri = storage.join(home, layers.FILE)
-    with suppress(ValueError, AttributeError, RecursionError):  # `read_layers` reports a damaged file.
+    with suppress(
+        ValueError, TypeError, AttributeError, RecursionError
+    ):  # `read_layers` reports a damaged file.
         stored = json.loads(storage.find_bytes(uri) or b"")
         for one in filter(None, (stored.get("current"), stored.get("previous"))):
             one.pop("is_inferred", None)
