@@ -1,7 +1,7 @@
 """Check the format version of a model's folder: the key `format` in its JSON files, or 1 without it.
 
-The key is omitted while the format is 1, for two reasons. Release 0.1.1 refuses unknown keys, and the bytes
-of a model are part of the fingerprint of every output made with it.
+The key is omitted while the format is 1, because the bytes of a model are part of the fingerprint of every
+output made with it.
 """
 
 from __future__ import annotations
@@ -11,9 +11,9 @@ from pathlib import Path
 from typing import Any
 
 FORMAT = 1
-"""The newest model format version. Increase it for any change that an earlier release would misread.
+"""The newest model format version. Increase it for any change that a reader of this format would misread.
 
-That includes every new key or weight that an earlier release would refuse.
+That includes every new key or weight that such a reader would refuse.
 """
 
 

@@ -112,7 +112,7 @@ def load_text_tokenizer(name: str = BUILTIN) -> TextTokenizer:
 
 
 def without_added_markers(text: TextTokenizer) -> TextTokenizer:
-    """Return a tokenizer as it was in release 0.1.0: the built-in one without its two dialogue markers.
+    """Return the built-in tokenizer without its two dialogue markers, for weights that lack their rows.
 
     Any other tokenizer is returned unchanged.
     """

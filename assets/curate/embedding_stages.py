@@ -61,7 +61,7 @@ class StageEncoder:
             about: the asset's description.
             before: the job's usual version.
             corrected: the job's version for a pretrained semantic encoder that does not come with nextscale.
-                Release 0.1.1 preprocessed the images wrongly for such encoders.
+                Outputs of the version `before` have wrongly preprocessed images for such encoders.
         """
         more: dict[str, Any] = {"resources": self.resources, "version": before}
         if self.pretrained is not None and not find_shipped(self.pretrained):

@@ -20,7 +20,7 @@ LIST = "forgotten.json"
 _FORMAT = 1
 """The format version of `forgotten.json`, the list of documents that are excluded from training.
 
-The version is not written to the file while it is 1, because release 0.1.1 rejects unknown keys.
+The version is not written to the file while it is 1.
 """
 
 

@@ -1,7 +1,7 @@
 """This module stores the signatures of forgotten images, so that curation can reject later copies.
 
 A signature consists of an image's checksum and its perceptual features. The table
-`<home>/forgotten-images.parquet` is derived from `forgotten.json`, so lists that earlier releases wrote get
+`<home>/forgotten-images.parquet` is derived from `forgotten.json`, so a list that has no table yet gets
 signatures too.
 """
 
@@ -59,7 +59,7 @@ def build_signatures(home: str) -> pa.Table:
     stored, ids = read_signatures(storage.join(home, SIGNATURES)), set(map(parse_id, read_forgotten(home)))
     rows = {row["sample_id"]: row for row in stored.to_pylist()}
     new = ids - rows.keys()
-    # The table of an earlier release lacks some columns.
+    # A stored table may lack these columns, which are then computed for all of its rows.
     lacking = {
         name: new if name in stored.column_names else ids for name in ("clip", "content_keys", "files")
     }

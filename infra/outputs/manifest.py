@@ -42,11 +42,7 @@ While that list is not empty, every run tries the job again.
 SCHEMA_VERSION = 2
 """The newest manifest format. Only a manifest with the column `content` has it, and others have format 1."""
 _RECEIPT_FORMAT = 1
-"""The newest receipt format that this release reads.
-
-It is not written into receipts while it is 1, because release 0.1.1 repeats a unit whose receipt has an
-unknown key.
-"""
+"""The newest receipt format that this release reads. It is not written into receipts while it is 1."""
 _KEY = b"nextscale"
 
 _SMALL_BYTES = 8_000

@@ -66,10 +66,7 @@ print(json.dumps({str(one.metadata["Name"]).lower().replace("_", "-"): one.versi
 """
 
 _FORMAT = 1
-"""The format version of a stored answer.
-
-It is not written while it is 1, because release 0.1.1 would ask again if it saw an unknown key.
-"""
+"""The format version of a stored answer. It is not written while it is 1."""
 
 _SHORTEST_ECHO = 400
 """The length in characters above which an answer that copies the rubric is rejected as an echo.

@@ -56,7 +56,7 @@ def _list_tars_to_restore(folder: str) -> list[str]:
 
 
 def _index_earlier_tars(spec: JobSpec[Any], report: Reporter, tars: Mapping[str, FileEntry]) -> None:
-    """Let the workers read and index the tars that an earlier release wrote. This happens once per tar."""
+    """Let the workers read and index the stored tars that have no index. This happens once per tar."""
     folders = {uri.rpartition("/")[0] for uri in tars}
     stored = {file.uri for folder in folders for file in storage.list_files(folder)}
     units = [

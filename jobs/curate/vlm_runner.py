@@ -129,7 +129,7 @@ def run_vlm_units(
     files = [file for receipt in receipts for file in receipt.files]
     usages, counters = [], Counter[str]()
     for receipt in receipts:
-        # Receipts of earlier releases may have the usage below one of these two keys.
+        # A stored receipt may have the usage below one of these two keys.
         values = receipt.metadata.get("vlm") or receipt.metadata.get("usage") or receipt.metadata
         usages.append({name: value for name, value in values.items() if name in Usage.model_fields})
         counters.update({name: value for name, value in values.items() if name not in Usage.model_fields})

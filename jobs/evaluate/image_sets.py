@@ -182,7 +182,7 @@ def _own_prompt_items(spec: JobSpec[MetricsSettings], size: tuple[int, int]) -> 
     """Yield the images that the `fixed_prompts` evaluation generated with the stage's final weights."""
     for folder in spec.inputs.get(_key(spec, "evaluation/{}/fixed_prompts"), ()):
         for row in read_table(storage.join(folder, "data/scores.parquet")).to_pylist():
-            if row.get("step") is None:  # release 0.1.0 has no such column
+            if row.get("step") is None:  # A table without this column has only the final weights' images.
                 yield Item(row["prompt"], partial(_read, folder, row["path"], size), path=row["path"])
 
 

@@ -39,9 +39,8 @@ from nextscale.jobs.pack.steps import Context, receipt, unit_name
 _STEP = f"place{len(FAMILIES)}"
 """The name prefix of the work units that assign documents to packs, and of their files.
 
-The size of `SUMMARY` depends on the number of families, so the name includes that number. A packing that an
-earlier release left unfinished then plans its windows again, with the same result. Releases with eight
-families used the name without a number.
+The size of `SUMMARY` depends on the number of families, so the name includes that number. If the number
+changes, an unfinished packing plans its windows again, with the same result.
 """
 
 FILES = "files.parquet"

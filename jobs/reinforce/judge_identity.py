@@ -70,7 +70,7 @@ def record_judge_urls(output: str, now: dict[str, str]) -> None:
 def read_judge_urls(output: str) -> dict[str, list[str]]:
     """Return the URLs at which a training has queried its reward models, by reward name.
 
-    The result is empty if the training has not begun, or if release 0.1.1 ran it.
+    The result is empty if the training has not begun, or has no record of its judges.
     """
     uri = storage.join(output, _FILE)
     if data := storage.find_bytes(uri):

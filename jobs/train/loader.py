@@ -56,7 +56,7 @@ class PackOrder:
     world: int
     seed: int
     permuted: bool = False
-    """Whether to shuffle as release 0.1.0 did, so that a training it began can finish its epoch."""
+    """Whether to use the order of checkpoint format 1, so that such a training can finish its epoch."""
     resumed_steps: int = 0
     """The number of steps that read other packs. A new epoch begins after them."""
     first_position: int = 0
@@ -135,7 +135,7 @@ class PackLoader:
     max_batches_per_pack: int = 1
     """The maximum number of batches into which a pack's documents are divided, for threads to share."""
     spreads_views: bool = True
-    """Whether to use `choose_view`. Up to release 0.4.0, the copies of a document read consecutive views."""
+    """Whether to use `choose_view`. Otherwise the copies of a document read consecutive views."""
     keeps_documents: bool = False
     """Whether batches carry their stored documents, by which held-out losses are recorded."""
 

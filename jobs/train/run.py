@@ -94,7 +94,7 @@ def run(
         task = sharing_task(
             spec.model_copy(update={"settings": settings}), as_compared(spec.settings, left_out)
         )
-        # Up to release 0.4.0, trainings read views in another order. Their checkpoints keep that order.
+        # A checkpoint whose origin lacks "spread views" read consecutive views, and resumes in that order.
         origins = (task.origin, *task.earlier_origins)
         task = replace(task, origin=digest([task.origin, "spread views"]), earlier_origins=origins)
         if first := find_stage_position(task, packs):

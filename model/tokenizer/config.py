@@ -88,8 +88,8 @@ class TokenizerConfig:
     seed: int = 0
     """The seed for the random initialisation of the weights."""
 
-    # Later releases added the fields below. Earlier releases refuse them, so `save` omits them if they have
-    # their default values.
+    # `save` omits the fields below if they have their default values, so that a new field does not change the
+    # bytes of a saved tokenizer.
     projection_kernel: int = 1
     """The kernel size of the convolutions that project to and from the pixel codes. VAR uses 3."""
     residual_convolutions: int = 0

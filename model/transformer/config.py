@@ -35,8 +35,7 @@ _ALWAYS_WRITTEN = (
 )
 """The optional fields that `save` writes even if they have their default values.
 
-Fields added later are omitted at their defaults, so that earlier releases can read the models that they can
-run.
+All others are omitted at their defaults, so that a new field does not change the bytes of a saved model.
 """
 
 _ALIGNED = 8

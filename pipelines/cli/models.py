@@ -1,4 +1,4 @@
-"""Implement `nextscale models`, which lists every model in a home, from any recipe or release."""
+"""Implement `nextscale models`, which lists every model in a home, from any recipe."""
 
 from __future__ import annotations
 

@@ -129,9 +129,9 @@ def run(
     `nextscale inspect` proposes. Your other options win. A home that reads the folder already continues with
     its own recipe and settings.
 
-    Finished outputs are reused, including those of earlier releases. The home stores the recipe, and `up`,
-    `status` and `generate` use it from then on. If the recipe has `variants` or `seeds`, all of them are run
-    and then compared. The command ends with a short summary and suggests what to run next.
+    Finished outputs are reused. The home stores the recipe, and `up`, `status` and `generate` use it from
+    then on. If the recipe has `variants` or `seeds`, all of them are run and then compared. The command ends
+    with a short summary and suggests what to run next.
 
     Examples:
 

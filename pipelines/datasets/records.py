@@ -293,7 +293,7 @@ def _build_licensor(recipe: Recipe, family: str) -> Unlicensed:
 def _column(folder: str, name: str) -> dict[str, str | None]:
     """Return one column of a folder's catalogue, by source name.
 
-    The values are None if the catalogue comes from an early release that lacks the column.
+    The values are None if the catalogue lacks the column.
     """
     rows = read_table(storage.join(folder, CATALOGUE), ["source", name]).to_pylist()
     return {row["source"]: row.get(name) for row in rows}

@@ -77,7 +77,10 @@ def find_shipped(name: str) -> Path | None:
 
 
 def resolve_earlier_path(name: str) -> str:
-    """Convert the path that a shipped model had up to release 0.5.0 to its name. Keep any other name."""
+    """Convert a missing path below `jobs/models/` to a shipped model's name. Keep any other name.
+
+    Stored recipes may name a shipped model by such a path.
+    """
     _, found, below = f"/{name}".rpartition(_EARLIER_FOLDER)
     return below if found and not Path(name).expanduser().exists() else name
 

@@ -40,14 +40,14 @@ FORMAT = 4
 FORMAT_WITH_VIEWS = 5
 """The format version of files with several views per image.
 
-Only these files get this version, so that earlier releases can still read all other files.
+Only these files get this version, so that all other files keep their bytes.
 """
 
 FORMAT_WITH_SPLITS = 6
-"""The format version of token files with the column `split`, which an earlier release would ignore."""
+"""The format version of token files with the column `split`, which a reader must not ignore."""
 
 OLDEST_FORMAT = 2
-"""The oldest format version that can be read, which release 0.1.0 wrote."""
+"""The oldest format version that can be read."""
 
 SEGMENT = pa.struct(
     [
@@ -257,7 +257,7 @@ def check_format(schema: pa.Schema, uri: str) -> None:
     """Check that this release can read the format version of a token or pack file.
 
     Raises:
-        UserError: the format is from a newer release, or older than the first release. The message names the
+        UserError: the format is from a newer release, or older than `OLDEST_FORMAT`. The message names the
             format and says what to do.
         ValueError: the format version is not a number.
     """

@@ -1,8 +1,8 @@
 """Read curated documents. `CuratedTar` is the only reader, whether a tar is whole or shared.
 
-With an index, documents need no access to the tar, and an image is fetched only when it is used. A small tar,
-or a tar of an earlier release, has no index and is scanned. Every image is verified when it is read, against
-the checksum in the index or else in its document.
+With an index, documents need no access to the tar, and an image is fetched only when it is used. A tar
+without an index, such as a small one, is scanned. Every image is verified when it is read, against the
+checksum in the index or else in its document.
 """
 
 from __future__ import annotations

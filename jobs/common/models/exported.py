@@ -43,7 +43,7 @@ _FORMAT = 1
 OWN_TEXT = "text"
 """The subfolder of an export that holds the text tokenizer.
 
-Release 0.1.1 wrote this folder only if the tokenizer came from a local folder.
+An export lacks this folder if its `generate.json` names the built-in tokenizer or one on the Hub.
 """
 
 

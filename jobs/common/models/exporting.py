@@ -49,7 +49,7 @@ def write_exported(folder: Path, settings: Exported, card: str, parts: Mapping[s
 def _drop_copied_decoder(folder: Path) -> None:
     """Remove an export's `decoder` folder if it duplicates `joint` and the tokenizer has no semantic branch.
 
-    Tokenizers with a semantic branch keep both folders, because release 0.1.1 needs both to load them.
+    Tokenizers with a semantic branch keep both folders.
     """
     joint, decoder = folder / "joint", export_part(folder, "decoder")
     if joint == decoder or not joint.exists() or TokenizerConfig.load(joint).semantic_width:

@@ -1,8 +1,7 @@
 """Read `finetune.json`, in which an exported model recommends settings for the recipe `finetune`.
 
-The file is optional, and separate from `generate.json` because earlier releases refuse unknown keys there.
-A model may come from a stranger, so the file can only set the keys in `ALLOWED_KEYS`. None of them names a
-path, an address or code.
+The file is optional. A model may come from a stranger, so the file can only set the keys in `ALLOWED_KEYS`.
+None of them names a path, an address or code.
 """
 
 from __future__ import annotations

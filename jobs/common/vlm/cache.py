@@ -73,7 +73,7 @@ def read_answer(folder: str | None, name: str, question: Question[A]) -> Reply[A
 def recall(folder: str | None, request: Request[A]) -> Reply[A] | None:
     """Return the cached reply to a request, or None if there is no valid one.
 
-    Cached answers are checked again, because release 0.1.1 also stored echoes and contradictions.
+    Cached answers are checked again, because a cache may hold echoes and contradictions.
     """
     reply = read_answer(folder, request.name, request.question)
     return reply if reply and reply.answer and not find_fault(reply.answer, request.template) else None

@@ -1,7 +1,7 @@
 """Decide whether the measured change of an edit is too small or too large for the edit's task.
 
-Each function takes an edit's catalogue row, with the columns of `comparison.Comparison`. Synthetic scenes and
-the catalogues of earlier releases lack these columns, and are decided by the column `changed` alone.
+Each function takes an edit's catalogue row, with the columns of `comparison.Comparison`. A row that lacks
+these columns, such as that of a synthetic scene, is decided by the column `changed` alone.
 
 A row with the columns of `peers.py` has a task that keywords have only guessed. Such a task never rejects an
 edit by itself: the images, or the other edits with the same instruction, must speak against the edit too.

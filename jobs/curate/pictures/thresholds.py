@@ -57,8 +57,8 @@ def thresholds_of(encoder: str) -> Thresholds:
 
 def encoder_figures(embedded: str, limits: Section) -> dict[str, Any]:
     """Return the manifest metadata that names the encoder which produced the embeddings in `embedded`."""
-    # Releases before 0.2.0 did not record the encoder. If it is known to be the project's own, every `auto`
-    # has already been replaced.
+    # A manifest may not name its encoder. If that is known to be the project's own, every `auto` has already
+    # been replaced.
     unnamed = OTHER if AUTO in dict(limits).values() else OWN
     return {ENCODER: read_manifest(embedded).metadata.get(ENCODER, unnamed)}
 

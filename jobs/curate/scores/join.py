@@ -21,7 +21,7 @@ def with_scores(records: pa.Table, spec: JobSpec[Any]) -> pa.Table:
     family = spec.asset.partition("/")[0]
     # Go in reverse, so that the first of several failures is the one that stays.
     for name in sorted(spec.settings.scores, reverse=True):
-        if name in records.column_names:  # Recipes of earlier releases may have a score called `split`.
+        if name in records.column_names:  # A recipe may have a score called `split`.
             where = f"curation.{family}.scores.{name}"
             raise UserError("the source's splits need this column", where, "Give the score another name")
         found = rows_for(records, only_input(spec, score_key(family, name)))

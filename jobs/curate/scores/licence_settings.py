@@ -59,7 +59,7 @@ _CC = re.compile(
     r"(?:-(?P<place>[a-z-]+))?"
 )
 _EARLIER_CC = re.compile(r"(?:cc-)?by(?:-(?:nc|nd|sa))*(?:-\d\.\d)?(?:-(?:[a-z]{2}|igo|united-states))?")
-"""The pattern for the spellings in `_CC` that release 0.3.0 recognised too."""
+"""The pattern for the spellings in `_CC` that are normalised in a recipe too; see `_normalise_setting`."""
 _DASHED_VERSION = re.compile(r"(?<=[-a-z])([1-4])-(\d)\b")
 """The pattern for a version whose dot was replaced, as in the constant `CC_BY_4_0`."""
 _CC0 = re.compile(r"(?:cc-)?cc0|cc-(?:0|zero)|public-domain-dedication|1\.0|-")
@@ -140,7 +140,7 @@ def _build_cc_id(found: re.Match[str]) -> str:
 
 
 def _normalise_setting(text: str) -> str:
-    """Normalise a licence in a recipe, but keep the spellings that release 0.3.0 did not recognise.
+    """Normalise a licence in a recipe, but keep unusual spellings as they are written.
 
     Stored recipes and fingerprints contain such spellings, for example `cc-by-4-0` and `ccby4.0`. Code that
     reads the setting must therefore pass it through `normalise_licence` or `is_among`.

@@ -9,8 +9,7 @@ from nextscale.jobs.curate.rules import Rule
 IN_LARGE_GROUP = "in_large_group"
 """The column of subject/grouped that marks the images of groups with over `max_group` kept images.
 
-Such images are paired only with their nearest neighbours. Outputs from before 0.5.0 lack the column, and have
-no such groups.
+Such images are paired only with their nearest neighbours. An output without the column has no such groups.
 """
 
 ADJUSTED = "adjusted_similarity"
@@ -21,7 +20,7 @@ EVIDENCE_FACTOR = 1.6
 
 
 def _read_adjusted(pairs: pa.Table) -> pa.ChunkedArray:
-    """Return the pairs' adjusted similarities. Catalogues from before 0.5.0 have only the cosines."""
+    """Return the pairs' adjusted similarities, or their cosines if the catalogue lacks that column."""
     return pairs[ADJUSTED if ADJUSTED in pairs.column_names else "similarity"]
 
 

@@ -1,7 +1,7 @@
 """Locate each image of `t2i/captioned` in its tar, so that readers need not scan the tars.
 
 If the tars are whole, the catalogue has everything that a document contains, and the `offset` of its image.
-For a catalogue from release 0.1.1, the offsets are computed from the sizes of the tar members. In all other
+If it lacks only that column, the offsets are computed from the sizes of the tar members. In all other
 cases, `CuratedTar` gives the locations.
 """
 

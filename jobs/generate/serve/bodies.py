@@ -46,10 +46,7 @@ _SHARED_OPTIONS = ("temperature", "top_k", "top_p")
 _TEXT_OPTIONS = tuple(name for name, option in OPTIONS.items() if option.for_text)
 _IMAGE_OPTIONS = tuple(name for name in OPTIONS if name not in (*_SHARED_OPTIONS, *_TEXT_OPTIONS))
 _REFUSED_WITHOUT_IMAGES = ("guidance", "image_guidance", "final_temperature", "skipped_scales")
-"""The image sampling options that a text-only chat refuses.
-
-The other image options are only ignored, because earlier releases accepted any parameter name.
-"""
+"""The image sampling options that a text-only chat refuses. It ignores the other image options."""
 
 
 def _normalise_prompt(text: str) -> str:

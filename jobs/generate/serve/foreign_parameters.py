@@ -2,7 +2,7 @@
 
 No such parameter is ignored silently. A value that describes what the server does anyway is accepted. Any
 other value is ignored with a note in the response if the answer is still useful, and is refused otherwise.
-Unknown parameters also get a note, but are not refused, because release 0.1.1 accepted any parameter.
+Unknown parameters also get a note, but are not refused.
 """
 
 from __future__ import annotations

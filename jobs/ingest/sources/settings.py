@@ -268,9 +268,7 @@ class PluginSource(Plugin):
 
 class _Generated(Section):
     generator: int = Field(default=2, ge=1, le=2)
-    """The version of the generator. Version 1 gives release 0.1.0's records, which have the same names but
-    other content.
-    """
+    """The version of the generator. The two versions give different records under the same names."""
 
     @model_validator(mode="after")
     def _generator_has_options(self) -> Self:

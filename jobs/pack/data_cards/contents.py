@@ -117,7 +117,7 @@ def _read_packed(folder: str) -> Iterator[pa.Table]:
         if path.startswith(CATALOGUE.removesuffix(".parquet")):
             table = _read(storage.join(folder, path), "sample_id", "family", "portion", "tokens", "packs")
             columns = {name: table[name] for name in table.column_names}
-            columns.setdefault("portion", table["family"])  # Release 0.1.0 had no portions.
+            columns.setdefault("portion", table["family"])  # Without the column, each family is one portion.
             yield pa.table(
                 columns | {"tokens": pc.multiply(table["tokens"], pc.list_value_length(table["packs"]))}
             )

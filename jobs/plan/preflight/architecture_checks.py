@@ -38,7 +38,7 @@ def fit_checks(
     Args:
         jobs: the settings of each job, by its asset's key.
         runs_here: whether the jobs are about to run on this machine, so that its memory matters.
-        was_trained: whether an earlier release already trained the recipe's `model`; see `check_transformer`.
+        was_trained: whether the home has already trained the recipe's `model`; see `check_transformer`.
         runs: whether the jobs are about to run on any machine, so that weights may be downloaded.
     """
     yield from _recipe_checks(recipe, jobs, was_trained)

@@ -28,8 +28,8 @@ def check_transformer(recipe: Recipe, was_trained: bool = False) -> None:
     """Raise a `UserError` if the recipe's `model` cannot be trained as specified. No weights are downloaded.
 
     Args:
-        was_trained: whether an earlier release already trained this `model`. If so, a mismatched text
-            tokenizer gives only a warning, so that the training can continue.
+        was_trained: whether the home has already trained this `model`. If so, a mismatched text tokenizer
+            gives only a warning, so that the training can continue.
 
     Raises:
         UserError: the architecture is unsupported, the local weights do not match it, the text tokenizer is

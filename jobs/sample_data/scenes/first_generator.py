@@ -1,4 +1,4 @@
-"""Generate scenes exactly as release 0.1.0 did, for sources with `generator: 1`.
+"""Generate the scenes of sources with `generator: 1`.
 
 Existing outputs and `forget` lists refer to these records, so neither their bytes nor the order of random
 calls may ever change. Rendering, albums, texts and the edits themselves are shared with the current
@@ -34,7 +34,7 @@ _MIDDLE = [4]
 
 
 def sample_scene(seed: int, index: int) -> Scene:
-    """Sample scene `index` for a seed, as release 0.1.0 did.
+    """Sample scene `index` for a seed.
 
     Half of the scenes have a single shape, a quarter have identical shapes, and a quarter have different
     ones.
@@ -67,7 +67,7 @@ def _place(rng: random.Random, looks: list[tuple[str, str]]) -> tuple[Shape, ...
 
 
 def caption(scene: Scene, seed: int, index: int) -> str:
-    """Return a true caption of the scene, worded as in release 0.1.0."""
+    """Return a true caption of the scene."""
     rng = random_for("caption", seed, index)
     text = rng.choice(FRAMES).format(_describe(rng, scene))
     return f"{text} on a {scene.background} background" if rng.random() < 0.4 else text
@@ -93,7 +93,7 @@ def _describe(rng: random.Random, scene: Scene) -> str:
 
 
 def make_sample(seed: int, index: int, size: int) -> Sample:
-    """Render record `index` for a seed at `size` pixels per side, with its caption and truth, as in 0.1.0."""
+    """Render record `index` for a seed at `size` pixels per side, with its caption and truth."""
     scene = sample_scene(seed, index)
     return Sample(png_bytes(draw(scene, size)), caption(scene, seed, index), truth_of(scene).to_json())
 

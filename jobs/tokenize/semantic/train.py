@@ -153,7 +153,9 @@ class SemanticTrainer(PlainTrainer):
         self._saved = self.checkpoints.load_newest(self._settings.steps)
         start_from = self._settings.start_from
         weights = self._saved.tensors if self._saved else _weights_of(start_from) if start_from else None
-        if weights and len(weights[_TEXT_ROWS]) < text.size:  # weights of release 0.1.0 lack the chat markers
+        if (
+            weights and len(weights[_TEXT_ROWS]) < text.size
+        ):  # These weights have no rows for the chat markers.
             text = without_added_markers(text)
         config = preset_config(task.settings.preset)
         self._encoder: Siglip2Model = new_semantic_encoder(config, text, task.seed).train()

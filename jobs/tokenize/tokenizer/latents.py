@@ -53,7 +53,7 @@ class _CachedEncoder(nn.Module):
         super().__init__()
         self.encoder, self._cache = encoder, cache
         self._identity = _digest(settings, encoder.parameters())
-        # The list is empty for plain fp32, whose entries keep the keys that earlier releases gave them.
+        # The list is empty for plain fp32, so it adds nothing to the keys of those entries.
         self._conversions = ["bf16"] * (not runner.on_gpu and runner.in_bf16) + [
             "fast"
         ] * runner.uses_fast_kernels

@@ -60,7 +60,7 @@ def training(
     steps: dict[tuple[str, int | None], None] = {}
     for name in names:
         for row, url in read_fixed_samples(home, name):
-            step = name, row.get("step")  # Release 0.1.0 evaluated only the final model, and has no `step`.
+            step = name, row.get("step")  # A table without `step` has only the final model's images.
             steps[step] = None
             strips[row["prompt"]].setdefault(step, (url, row["passed"]))
     longest_first = sorted(strips.items(), key=lambda pair: -len(pair[1]))

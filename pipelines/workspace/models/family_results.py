@@ -138,7 +138,7 @@ def _collect_accuracies(settings: Row, place: Place) -> dict[tuple[str, Measure]
 
 
 def _get_origin(row: Row) -> str:
-    """Return the origin of a document. Earlier releases recorded none, so the document's id serves."""
+    """Return the origin of a document, or the document's id if the row has no `origin`."""
     return str(row.get("origin") or row["example"])
 
 

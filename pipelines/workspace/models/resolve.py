@@ -1,7 +1,7 @@
 """Resolve a model's name to the model, for the commands, the web UI and the inference server.
 
 This module accepts the names that `jobs/common/models/resolve.py` knows, and also the models stored in a
-home, from any recipe and release.
+home, from any recipe.
 
 A stored model is named by its folder, or as `<stage>/<fingerprint>`, where the first six digits are enough,
 or by the name that a user gave it (`labels.py`).

@@ -14,7 +14,7 @@ from nextscale.infra.files import storage
 from nextscale.infra.outputs.formats import require_json_format
 
 FORMAT = 2
-"""The format of a checkpoint of whole tensors. Release 0.1.0 wrote format 1: `.pt` files and no receipts."""
+"""The format of a checkpoint of whole tensors. Format 1 has `.pt` files and no receipts."""
 
 SHARDED_FORMAT = 3
 """The format of a checkpoint in which each process has stored its own shards of the tensors."""

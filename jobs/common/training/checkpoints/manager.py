@@ -144,8 +144,7 @@ class Checkpoints:
             config: the transformer's configuration, if a transformer is trained; see `read_checkpoint`.
 
         Raises:
-            UserError: this run has a checkpoint from a newer release, or an unreadable one from release
-                0.1.0.
+            UserError: this run has a checkpoint from a newer release, or an unreadable one in format 1.
         """
         if error := self._world.from_first(
             _newer_format_error(self._output) if self._world.rank == 0 else None
@@ -177,7 +176,7 @@ class Checkpoints:
 
         A checkpoint of this or a sibling run qualifies if its history, a hash of everything that determined
         its weights, matches this run's. This run's own checkpoints are yielded even if they are incomplete.
-        Checkpoints of release 0.1.0 record no history, so they are yielded only if they belong to this run.
+        Checkpoints in format 1 record no history, so they are yielded only if they belong to this run.
         """
         found = find_files(self._output.rpartition("/")[0])
         places = [(step, run == self._output, run) for run, step in found if step <= steps]

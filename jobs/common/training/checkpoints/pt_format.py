@@ -1,4 +1,4 @@
-"""Read the checkpoints of release 0.1.0 (format 1) as named weights and optimizer state. No file is changed.
+"""Read the `.pt` checkpoints of format 1 as named weights and optimizer state. No file is changed.
 
     step-00000200/rank-00000.pt      a transformer's ZeRO shard, or the state dicts of another training
     step-00000200/metrics.parquet
@@ -83,7 +83,7 @@ def _read_tensor(stored: Mapping[str, _StoredTensor], name: str) -> Tensor:
 def read_pt(
     run: str, folder: str, world: World, config: TransformerConfig | None
 ) -> tuple[pa.Table, Mapping[str, Tensor]]:
-    """Open a finished checkpoint of release 0.1.0, and return its metrics table and lazily read tensors.
+    """Open a finished checkpoint in format 1, and return its metrics table and lazily read tensors.
 
     All processes of `world` must call this function together.
 

@@ -1,4 +1,4 @@
-"""Find, verify and read checkpoints. The `.pt` checkpoints of release 0.1.0 can be read too."""
+"""Find, verify and read checkpoints. The `.pt` checkpoints of format 1 can be read too."""
 
 from __future__ import annotations
 
@@ -64,7 +64,7 @@ class CheckpointRef:
     step: int
     receipts: tuple[Receipt, ...]
     has_pt: bool
-    """Whether the folder holds a complete checkpoint in the format of release 0.1.0."""
+    """Whether the folder holds a complete checkpoint in format 1."""
 
     @property
     def is_finished(self) -> bool:
@@ -92,8 +92,8 @@ def read_checkpoint(
         run: the output folder of the training.
         step: the number of completed steps.
         world: this process and its peers.
-        config: the transformer's configuration. It is needed only for an unfinished training of release
-            0.1.0, whose checkpoints do not name their tensors.
+        config: the transformer's configuration. It is needed only for an unfinished training whose
+            checkpoints have format 1, which does not name its tensors.
         start: the weights that the run started from. They are needed only for an unfinished LoRA training,
             whose factors are merged into them.
 

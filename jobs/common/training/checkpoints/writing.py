@@ -103,7 +103,7 @@ def remove_damaged(run: str, step: int, log: Log) -> None:
 
 
 def _remove(folder: str) -> bool:
-    """Remove a checkpoint, except for files that release 0.1.0 wrote. Return whether anything was removed."""
+    """Remove a checkpoint, except for the files of format 1. Return whether anything was removed."""
     names = [file.uri.rpartition("/")[2] for file in storage.list_files(folder)]
     if not any(name.endswith((".pt", PT_MARKER)) for name in names):
         storage.tidy(folder)
