@@ -184,7 +184,8 @@ def _require_columns(table: pa.Table, schema: pa.Schema, choice: Choice, uri: st
         needs |= {name: f"be selected by {name}" for name in choice.mixture.conditions(family)}
     if lacking := lacking_columns(schema, needs):
         fix = "Extract them again with `nextscale run --rebuild 'tokens/*'`, or remove that from the stage"
-        raise UserError(f"these tokens are from release 0.1.0 and cannot {needs[lacking[0]]}", uri, fix)
+        what = f"these tokens lack the column {lacking[0]} and cannot {needs[lacking[0]]}"
+        raise UserError(what, uri, fix)
 
 
 def held_out_keys(origins: Keys, seed: int) -> Keys:

@@ -95,7 +95,7 @@ def start_model(
         model = built(partial(_new_model, task))
     world.on_first(lambda: _require_trainable(name, stage, own, model.config))
     if stage.dialogue and model.config.text_vocabulary < load_text(own.text_tokenizer).size:
-        what = "the model to start from has the vocabulary of release 0.1.0, without chat markers"
+        what = "the model to start from has a vocabulary without chat markers"
         fix = "Set it to false, or train the model again from new tokens"
         raise UserError(what, f"stages.{name}.dialogue", fix)
     had = model.config

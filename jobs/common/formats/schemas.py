@@ -264,7 +264,7 @@ def check_format(schema: pa.Schema, uri: str) -> None:
     found = read_format(schema)
     require_format(found, FORMAT_WITH_SPLITS, "this file of tokens or packs", uri)
     if found < OLDEST_FORMAT:
-        what = f"tokens and packs in format {found}, which is older than the first release"
+        what = f"tokens and packs in format {found}, but the oldest readable format is {OLDEST_FORMAT}"
         raise UserError(what, uri, "Run `nextscale run`: they are rebuilt from the curated documents")
 
 

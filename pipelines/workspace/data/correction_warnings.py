@@ -208,7 +208,7 @@ def _find_odd_texts(matched: MatchedCorrections, family: str) -> Iterator[_Probl
     }
     if not is_current_edition(log.wanted_hashes[family]):
         yield (
-            f"{family} texts that an earlier release corrected without the usual cleaning and template",
+            f"{family} texts that were corrected without the usual cleaning and template",
             [name for name, one in rewritten.items() if finish_texts(one, family, template) != one],
             f"Your next {family} correction cleans them too",
         )

@@ -902,7 +902,7 @@ def test_tokens_of_0_1_0_cannot_be_selected_by_what_they_lack(
     pack: Pack, write_tokens: WriteTokens, tmp_path: Path
 ) -> None:
     old = as_of_0_1_0(write_tokens("a", IDS))
-    with pytest.raises(UserError, match=r"release 0\.1\.0 and cannot be selected by topic"):
+    with pytest.raises(UserError, match=r"lack the column topic and cannot be selected by topic"):
         pack([old], tmp_path / "refused", portions={"t2i": Portion(topics=["cats"])})
     texts = write_tokens("b", [[900, 901]], "text", known=lambda _: {"topic": "cats"})
     mixed: dict[str, Any] = {

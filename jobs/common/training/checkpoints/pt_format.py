@@ -307,4 +307,4 @@ def _explain_errors(folder: str) -> Iterator[None]:
 
 def _unreadable_error(folder: str, why: str) -> UserError:
     fix = "Restore it from a copy, or move this folder elsewhere to continue without it"
-    return UserError(f"this checkpoint of release 0.1.0 cannot be read ({why})", folder, fix)
+    return UserError(f"this checkpoint in format 1 cannot be read ({why})", folder, fix)
