@@ -17,8 +17,8 @@ A recipe is the YAML configuration file of a project; the shipped ones are in
 [pipelines/recipes](../../pipelines/recipes). Override any key with `--set`, as in
 `nextscale demo --set stages.sft.steps=20`; each recipe has its own names for stages. An unknown
 key is an error. `NAME` stands for a name of your choice, and `{}` for a section with its own defaults. The
-defaults are those of [format 2](upgrading.md#recipe-formats). "Paper" means NextFlow (arXiv 2601.02204);
-for other terms, see the [glossary](glossary.md)."""
+defaults are those of a new home. "Paper" means NextFlow (arXiv 2601.02204); for
+other terms, see the [glossary](glossary.md)."""
 
 COMMON = {
     "data": "sources.t2i.uri sources.t2i.caption_key vlm.kind vlm.model",
