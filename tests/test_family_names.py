@@ -16,8 +16,7 @@ NOT_SHARED = (
     *(f"*/curate/{family}[/.]*" for family in FAMILIES),
     "jobs/ingest/sources/survey/*",  # It recognises the layouts of particular families.
     "jobs/sample_data/*",
-    "*/compat/*",  # The families of an earlier release never change.
-    "jobs/common/recipe/formats.py",
+    "pipelines/migrate/*",  # The families of an earlier release never change.
 )
 
 COMMON_WORDS = {"text", "video", "edit", "subject", "web"}

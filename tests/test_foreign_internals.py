@@ -73,7 +73,9 @@ GUARDS = {
     "infra/files/full_disk.py": {"_base_exc": "test_a_full_disk_and_a_damaged_tar_restart_no_workers"},
     "infra/files/remote_file.py": {"_fetch_range": "test_files_are_listed_and_read_and_a_change_is_noticed"},
     "infra/config/yaml_model.py": {"control_character": "test_hostile_yaml_is_refused_with_its_line"},
-    "jobs/compat/pt_checkpoints.py": {"_checkpoint_offset": "test_torch_locates_a_tensor_in_its_file"},
+    "jobs/common/training/checkpoints/pt_format.py": {
+        "_checkpoint_offset": "test_torch_locates_a_tensor_in_its_file"
+    },
     "jobs/common/encoders/open_clip_model.py": {
         "open_clip.factory._find_checkpoint_in_dir": "test_a_published_model_embeds_as_open_clip_does"
     },

@@ -50,8 +50,12 @@ from nextscale.assets.graph import job_assets
 from nextscale.assets.home import running_jobs
 from nextscale.assets.home.adopted_outputs import retire_adopted
 from nextscale.assets.home.checked_output import build_checked_output
-from nextscale.assets.home.dagster_records import CHECKS_TAG as CHECKS_TAG
-from nextscale.assets.home.dagster_records import TRIAL_TAG, InstanceRecords, is_exempt_from_checks
+from nextscale.assets.home.dagster_records import (
+    CHECKS_TAG,
+    TRIAL_TAG,
+    InstanceRecords,
+    is_exempt_from_checks,
+)
 from nextscale.assets.home.earlier_outputs import earlier_outputs
 from nextscale.assets.home.forgotten_images import update_signatures
 from nextscale.assets.home.history.causes import why_outdated

@@ -12,6 +12,7 @@ from nextscale.assets.home.adopted_outputs import AdoptedOutputs, read_adopted
 from nextscale.assets.home.corrections import hash_applied_corrections, with_corrections
 from nextscale.assets.home.drop_corrections import DropCorrections
 from nextscale.assets.home.forgotten import merge_forgotten
+from nextscale.assets.home.home_file import HomeFile, read_home_file
 from nextscale.assets.home.reviews import merge_reviews
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.namespace import UNPREFIXED, Namespace
@@ -115,6 +116,11 @@ class Project:
     def drop_corrections(self) -> DropCorrections:
         """The hash of each drop's own corrections, which all locators of this project share."""
         return DropCorrections(self.home, self.recipe._corrections)
+
+    @cached_property
+    def home_file(self) -> HomeFile:
+        """The content of the home's `home.json`."""
+        return read_home_file(self.home)
 
     @cached_property
     def adopted(self) -> AdoptedOutputs | None:

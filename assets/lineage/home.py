@@ -83,7 +83,6 @@ class LineageOutputs:
         return [place for place in self.made(group) if wanted & set(input_folders(place))]
 
 
-Home = LineageOutputs
 """The earlier name of the class, which users' programs may import."""
 
 

@@ -17,9 +17,10 @@ import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from nextscale.assets.execution.build import CHECKS_TAG, asset_key, spec_of
+from nextscale.assets.execution.build import asset_key, spec_of
 from nextscale.assets.execution.sources import report_drops
 from nextscale.assets.home.corrections import mark_applied
+from nextscale.assets.home.dagster_records import CHECKS_TAG
 from nextscale.assets.home.history.origins import record
 from nextscale.assets.home.locate import Locator, Place
 from nextscale.assets.planner.plan import materialize_stale

@@ -38,10 +38,11 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from bench.harness import timed, write_result
-from nextscale.assets.execution.build import CHECKS_TAG, asset_key
+from nextscale.assets.execution.build import asset_key
 from nextscale.assets.execution.metadata import output_metadata
 from nextscale.assets.execution.sources import report_drops
 from nextscale.assets.home.corrections import add_actions, mark_applied
+from nextscale.assets.home.dagster_records import CHECKS_TAG
 from nextscale.assets.home.locate import Locator
 from nextscale.assets.planner.plan import materialize_stale
 from nextscale.infra.outputs.catalogue import CATALOGUE, Counts

@@ -38,9 +38,10 @@ from s3fs import S3FileSystem
 from starlette.testclient import TestClient
 
 from bench.harness import write_result
-from nextscale.assets.execution.build import CHECKS_TAG, asset_key, spec_of
+from nextscale.assets.execution.build import asset_key, spec_of
 from nextscale.assets.execution.sources import report_drops
 from nextscale.assets.graph import job_assets
+from nextscale.assets.home.dagster_records import CHECKS_TAG
 from nextscale.assets.home.locate import Locator, Place, locate
 from nextscale.assets.home.project import Project
 from nextscale.assets.partitions import DROPS, Drops, partition_keys

@@ -20,6 +20,7 @@ from nextscale.jobs.benchmarks.prompts import read_prompts
 from nextscale.jobs.benchmarks.score import DRAWN, picture_path
 from nextscale.jobs.benchmarks.settings import DrawSettings, _AnyKind
 from nextscale.jobs.benchmarks.suite import Case, load_suite
+from nextscale.jobs.common.fingerprints.baseline import dump_compactly
 from nextscale.jobs.common.media.images import decode
 from nextscale.jobs.common.runtime.units import Unit, run_units
 from nextscale.jobs.curate.captions import normalise
@@ -46,7 +47,7 @@ def run(spec: JobSpec[DrawSettings], report: Reporter) -> Manifest:
     arguments = (spec, True, prompts.kind)
     receipts = run_units(output, units, Drawer, report, spec.resources, arguments=arguments, noun="images")
     how: dict[str, object] = {"seed": spec.seed, "samples": samples, "think": settings.think}
-    how |= settings.sampling.list_stated()
+    how |= dump_compactly(settings.sampling, exclude_none=True)
     how |= refined_by(Refiner.among(spec.inputs, settings.refinement))
     files = [
         output.publish(DRAWN, json.dumps(how).encode()),

@@ -37,6 +37,7 @@ from nextscale.infra.system.web import Guard
 from nextscale.jobs.benchmarks.scorers import own_environment, packages
 from nextscale.jobs.benchmarks.settings import LmmsEval, LmmsSettings
 from nextscale.jobs.benchmarks.summary import Score, Summary, Z, earlier_alike, publish_summary
+from nextscale.jobs.common.fingerprints.baseline import dump_compactly
 from nextscale.jobs.common.fingerprints.places import as_compared
 from nextscale.jobs.generate.output_files import png_bytes
 from nextscale.jobs.generate.serve.api import create_api
@@ -90,7 +91,7 @@ def run(spec: JobSpec[LmmsSettings], report: Reporter) -> Manifest:
     identity = (
         as_compared(benchmark, {"python": True, "stages": True, "sampling": True}) | done[0].metadata["by"]
     )
-    identity |= {"seed": spec.seed, **spec.settings.drawing.sampling.list_stated()}
+    identity |= {"seed": spec.seed, **dump_compactly(spec.settings.drawing.sampling, exclude_none=True)}
     earlier = list(earlier_alike(spec, identity).values())
     caveats = {
         f"only {benchmark.limit} questions of each task": benchmark.limit,

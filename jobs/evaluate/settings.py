@@ -8,7 +8,6 @@ from typing import Annotated, Any, Literal
 from pydantic import Field, create_model
 
 from nextscale.infra.config.section import Section, Weights
-from nextscale.jobs.common.fingerprints.baseline import dump_compactly
 from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.tokenize.diffusion.settings import Refinement
 from nextscale.jobs.tokenize.tokenizer.settings import Level
@@ -43,10 +42,6 @@ class Sampling(Section):
     text_temperature: float | None = SamplingOptions.text_temperature
     skipped_scales: int = SamplingOptions.skipped_scales
     edit_guidance: float | None = SamplingOptions.edit_guidance
-
-    def list_stated(self) -> dict[str, Any]:
-        """Return the options that identify the samples in a report: those of a fingerprint, without nulls."""
-        return {name: value for name, value in dump_compactly(self).items() if value is not None}
 
 
 INCEPTION = "inception"

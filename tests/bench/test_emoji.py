@@ -148,7 +148,6 @@ def test_the_card_has_the_recipes_credits_licence_and_limits(tmp_path):
         "'a hedgehog'",
     ):
         assert part in card
-    assert "credits" not in exported_with("builtin").model_dump()  # release 0.1.1 would refuse the key
 
 
 @pytest.mark.integration

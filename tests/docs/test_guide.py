@@ -21,8 +21,8 @@ from typer.exceptions import TyperException
 import nextscale
 from nextscale.infra.config.yaml_model import _models_in
 from nextscale.jobs.common.recipe import Recipe, read_recipe
+from nextscale.jobs.common.recipe.includes import list_shipped_files
 from nextscale.pipelines.cli.main import app
-from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 
 COMMANDS = typer.main.get_command(app).commands
 PAGES = {page.name: page.read_text(encoding="utf-8") for page in sorted(GUIDE.glob("*.md"))}
@@ -66,7 +66,7 @@ def check_commands(text):
             options = COMMANDS[name].make_context(name, arguments).params
             # Without images, a shipped recipe is valid only with its fit, which test_overrides.py applies.
             if options.get("recipe") and "sources.t2i" in line:
-                read_recipe(str(SHIPPED / f"{options['recipe']}.yaml"), options["settings"])
+                read_recipe(str(list_shipped_files()[options["recipe"]]), options["settings"])
     for name, arguments in re.findall(r"`nextscale ([a-z-]+)([^`]*)`", text):
         known = {flag for option in COMMANDS[name].params for flag in (*option.opts, *option.secondary_opts)}
         assert set(re.findall(r" (--[a-z-]+)", arguments)) <= known

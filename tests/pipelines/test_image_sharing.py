@@ -86,11 +86,10 @@ def test_an_update_stores_only_what_has_changed(updated):
     assert updated[1] <= 0.1
 
 
-def test_an_earlier_home_copies_its_images_until_sharing_is_turned_on(home):
-    (home / "recipes/shares-images").unlink()
+def test_a_home_copies_its_images_until_sharing_is_turned_on(home):
     before, photos = measure(home), home.parent / "photos"
     (photos / "004.jpg").unlink()
-    succeed(home, "run", *CAPTIONED)
+    succeed(home, "run", *CAPTIONED, "--set", "share_images=false")
     assert measure(home) - before > measure(photos)
     succeed(home, "clean", "--yes")
     for file in (*home.rglob("*.index"), *home.rglob("stored-in.json")):

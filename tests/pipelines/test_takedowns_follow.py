@@ -11,7 +11,7 @@ from typer.testing import CliRunner
 from web_pages import make_image, make_text, write_files
 
 import nextscale
-from nextscale.assets.compat.returned_records import describe_returned_records
+from nextscale.assets.lineage.returned_records import describe_returned_records
 from nextscale.infra.errors import UserError
 from nextscale.jobs.common.formats.tar_reader import CuratedTar
 from nextscale.pipelines.cli.main import app

@@ -41,7 +41,7 @@ from nextscale.pipelines.workspace.recipes.drafting import list_shipped_files
 ROOT = Path(__file__).parents[2]
 
 USER_DOCS = ("README.md", "docs/guide/*.md", "docs/reference/*.md", "docs/formats.md", "examples/**/*.*")
-PAGES_OF_OLD_NAMES = ("migrating.md", "upgrading.md")
+PAGES_OF_OLD_NAMES = ("upgrading.md",)
 
 PYTHON_IN_PROSE = (
     "nextscale.pipelines.code_location",

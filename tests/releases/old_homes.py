@@ -114,6 +114,14 @@ def unpack_release(release, base):
     return base / f"release-{release}"
 
 
+def remove_layers(home):
+    """Make a home look as if a release from 0.2.0 to 0.4.0 had stored its recipe."""
+    for path in ("home.json", "recipes/layers.json"):
+        (home / path).unlink()
+    current = home / "recipes/current.yaml"
+    current.write_text(current.read_text().replace("format: 3", "format: 2"))
+
+
 class OldProject:
     """A copy of a release's project, as the current folder."""
 

@@ -154,7 +154,6 @@ def test_a_finished_home_opens_and_no_stored_file_changes(old):
     assert old.json("trace", "./images/04.png")["documents"][0]["sample_id"] == document["sample_id"]
 
 
-@pytest.mark.filterwarnings("ignore:.* use nextscale:DeprecationWarning")
 @pytest.mark.parametrize(
     ("release", "printed"),
     [
@@ -169,7 +168,6 @@ def test_a_finished_home_opens_and_no_stored_file_changes(old):
 )
 @pytest.mark.core
 def test_a_program_prints_what_it_printed_with_its_release(open_project, capfd, release, printed):
-    """`test_old_names.py` runs those of 0.1.0."""
     open_project(release)
     runpy.run_path(str(Path(__file__).with_name("programs") / f"{release}.py"))
     assert capfd.readouterr().out == f"{printed}\n"
@@ -192,17 +190,7 @@ def test_a_lora_and_a_home_keep_the_commit_of_their_base(open_project, hub, monk
 @pytest.mark.parametrize("release", mark_middle_releases(WITH_ALL_HOMES[2:]))
 def test_a_home_keeps_its_fit(open_project, release):
     old = open_project(release)
-
-    def read_fit():
-        if release < "0.5.0":
-            return Path("fitted/recipes/fit.json").read_bytes()
-        fits = json.loads(Path("fitted/recipes/layers.json").read_text())["fits"]
-        return [(one["pixels"], one["reason"], one["parts"]) for one in fits.values()]
-
-    fit = read_fit()
     assert all(one["reused"] for one in old.json("run", *FITTED)["assets"])
-    assert fit
-    assert read_fit() == fit
     assert resume("fitted").recipe.levels["256"].cell == 8
 
 

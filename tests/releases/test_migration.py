@@ -14,6 +14,7 @@ from tests.waiting import child_process, wait_for_line, wait_for_process
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import held_files, storage
+from nextscale.infra.outputs.manifest import Output, read_manifest
 from nextscale.infra.system.alive import in_turn
 from nextscale.pipelines.workspace.home import open_home, resume
 
@@ -52,7 +53,7 @@ def test_a_home_is_migrated_once_and_only_its_records_change(open_project, caplo
     before = read_files(home)
     open_home(home)
     after = read_files(home)
-    resume(home)
+    assert resume(home).recipe.share_images == (release >= "0.7.0")
     assert read_files(home) == after
     assert [one.getMessage().partition(".")[0][:17] for one in caplog.records] == ["migrated the home"]
     assert json.loads(after["home.json"])["format"] == 2
@@ -184,6 +185,27 @@ def test_a_home_of_a_newer_release_is_refused_and_left_alone(open_project, path,
         with pytest.raises(UserError, match=f"{path}: .*Upgrade nextscale$"):
             old(*command)
     assert read_files("home") == before
+
+
+@pytest.mark.parametrize(
+    ("zero_stage", "metadata", "warns"),
+    [
+        (2, {"trained_parameters": 6e8}, True),
+        (1, {"trained_parameters": 6e8}, False),
+        (2, {"trained_parameters": 4e8}, False),
+        (2, {"trained_parameters": 6e8, "learnt_from_all_packs": True}, False),
+    ],
+)
+def test_a_stage_that_0_1_1_trained_on_some_packs_is_named(open_project, caplog, zero_stage, metadata, warns):
+    old = open_project("0.1.1")
+    text = (
+        (old.home / "recipes/current.yaml").read_text().replace("zero_stage: 1", f"zero_stage: {zero_stage}")
+    )
+    (old.home / "recipes/current.yaml").write_text(text.replace("optimizer: false", "optimizer: true"))
+    (folder,) = map(str, (old.home / "checkpoints/pretrain").iterdir())
+    Output(folder).commit(read_manifest(folder).model_copy(update={"metadata": metadata}))
+    open_home()
+    assert ("/checkpoints/pretrain elsewhere" in caplog.text) == warns
 
 
 def test_a_path_outside_the_home_is_never_moved(open_project):

@@ -7,8 +7,8 @@ from pathlib import Path
 import pytest
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.recipe import read_recipe
 from nextscale.jobs.sample_data.scenes import source as scenes
+from nextscale.pipelines.project import load_recipe
 
 RECIPE = str(Path(__file__).with_name("recipes-0.1.0") / "everything.yaml")
 
@@ -22,7 +22,7 @@ SOURCES = [
 
 
 def sources(number, *overrides):
-    return read_recipe(RECIPE, list(overrides), assumed_format=number).sources
+    return load_recipe(RECIPE, [f"format={number}", *overrides]).sources
 
 
 @pytest.mark.parametrize("number", [1, 2])

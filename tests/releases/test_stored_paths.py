@@ -26,13 +26,3 @@ def test_the_earlier_path_of_a_shipped_model_gives_the_same_files_and_fingerprin
         assert content_of(earlier) == content_of(str(now))
     assert find_export("./jobs/models/flowers-v2").settings == find_export("flowers-v2").settings
     assert not find_weights("./jobs/models/other").exists()
-
-
-def test_a_moved_recipe_is_read_at_its_earlier_path(tmp_path):
-    from nextscale.jobs.common.recipe import read_recipe
-    from nextscale.pipelines.workspace.recipes.drafting import SHIPPED, draft
-
-    earlier = str(SHIPPED / "scenes.yaml")
-    assert read_recipe(earlier).name == draft(str(tmp_path), earlier).recipe.name == "scenes"
-    with pytest.raises(Exception, match="cannot read the file"):
-        read_recipe(str(tmp_path / "scenes.yaml"))

@@ -36,7 +36,7 @@ def why_stale(locator: Locator, asset: JobAsset, partition: str | None, earlier:
     project = locator.project
     then = find_origin(project, earlier) if earlier else None
     causes = list(_changes(then.settings, asset.compared_settings(project.recipe, partition))) if then else []
-    if then and (replacement := find_replacement(project.home, then)):
+    if then and (replacement := find_replacement(project, then)):
         causes.insert(0, f"a default was unsafe: {replacement.reason}")
     older = (
         [_describe_older_code(asset, then.version)]

@@ -44,7 +44,7 @@ def _read_queried_addresses(project: Project, folder: str) -> dict[str, list[str
     """Return the addresses that the training in `folder` queried for each reward, by the reward's name."""
     if (noted := read_judge_urls(folder)) or not project.find_manifest(folder):
         return noted
-    # Release 0.1.1 did not record the addresses, so read them from the archived recipe.
+    # Without a record of the addresses, read them from the archived recipe.
     origin = find_origin(project, folder)
     recipe = read_archived(project.home, origin.recipe) if origin else None
     if recipe is None or recipe.reinforcement is None:

@@ -7,7 +7,7 @@ from typing import Any
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home import adopted_outputs
 from nextscale.assets.home.history.origins import Origin, content_hash_at, find_origin, origin_of
-from nextscale.assets.home.home_file import Replacement, read_home_file
+from nextscale.assets.home.home_file import Replacement
 from nextscale.assets.home.locate import Place, describe
 from nextscale.assets.home.project import Project
 from nextscale.assets.selection import select
@@ -51,9 +51,9 @@ def hash_compared_settings(key: str, settings: dict[str, Any]) -> str:
     return digest([key, settings])[:16]
 
 
-def find_replacement(home: str, origin: Origin) -> Replacement | None:
+def find_replacement(project: Project, origin: Origin) -> Replacement | None:
     """Return the replacement of an output's settings if they have an unsafe default, and otherwise None."""
-    return read_home_file(home).replaced.get(hash_compared_settings(origin.asset, origin.settings))
+    return project.home_file.replaced.get(hash_compared_settings(origin.asset, origin.settings))
 
 
 def _repeats_adopted_output(project: Project, place: Place, is_unknown: bool) -> bool:
@@ -78,7 +78,7 @@ def _explain_upgrade(project: Project, then: Origin, now: Origin) -> str:
     while pairs:
         then, now = pairs.pop()
         if then.settings != now.settings:
-            replacement = find_replacement(project.home, then)
+            replacement = find_replacement(project, then)
             if not replacement or replacement.settings != hash_compared_settings(now.asset, now.settings):
                 return ""
             reasons.add(replacement.reason)

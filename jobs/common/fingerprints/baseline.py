@@ -141,9 +141,9 @@ def omit_baseline(
     return dumped
 
 
-def dump_compactly(section: BaseModel) -> dict[str, Any]:
+def dump_compactly(section: BaseModel, exclude_none: bool = False) -> dict[str, Any]:
     """Return a section's JSON values as a fingerprint has them, but with its paths unchanged."""
-    return dict(omit_baseline(section, section.model_dump(mode="json")))
+    return dict(omit_baseline(section, section.model_dump(mode="json", exclude_none=exclude_none)))
 
 
 @cache

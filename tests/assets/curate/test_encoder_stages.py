@@ -1,6 +1,7 @@
 """Which encoder each stage gets, and the warning about thresholds."""
 
 import pytest
+from tests.releases.old_homes import remove_layers
 
 from nextscale.assets.checks import Published
 from nextscale.assets.graph import job_assets
@@ -42,8 +43,8 @@ def test_only_embeddings_of_published_encoders_are_outdated(name, corrected):
 
 def test_a_home_keeps_the_threshold_that_it_began_with(tmp_path):
     assert draft(str(tmp_path), "folder").recipe.curation.subject.min_similarity == "auto"
-    begin(str(tmp_path), "folder", ["format=2", "curation.subject.min_similarity=0.3"])
-    (tmp_path / "recipes/layers.json").unlink()  # as a release before 0.5.0 left it
+    begin(str(tmp_path), "folder", ["curation.subject.min_similarity=0.3"])
+    remove_layers(tmp_path)
     assert draft(str(tmp_path), "folder").recipe.curation.subject.min_similarity == 0.3
 
 

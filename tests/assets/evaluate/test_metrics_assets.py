@@ -9,6 +9,7 @@ from nextscale.assets.execution.model_check import check_models_of
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
 from nextscale.jobs.common.recipe import Recipe, read_recipe
+from nextscale.pipelines.project import load_recipe
 from nextscale.pipelines.workspace.recipes.drafting import SHIPPED, begin, draft
 
 TINY = str(Path(__file__).parents[2] / "pipelines/cli/tiny.yaml")
@@ -35,26 +36,26 @@ def measured(recipe):
     ],
 )
 def test_every_recipe_with_real_images_gets_them(settings, keys):
-    assert list(measured(read_recipe(TINY, settings))) == keys
+    assert list(measured(load_recipe(TINY, settings))) == keys
 
 
 def test_the_demo_needs_no_judge_and_a_wrong_stage_is_refused():
     assert not measured(read_recipe(str(SHIPPED / "demo.yaml")))
     with pytest.raises(UserError, match="metrics names stage 'sft'"):
-        read_recipe(TINY, ["metrics.stages=[sft]"])
+        load_recipe(TINY, ["metrics.stages=[sft]"])
 
 
 def test_they_read_the_packs_that_the_model_saw_and_the_own_prompts():
-    own = measured(read_recipe(TINY, [OWN, "evaluation.prompts=[a bear]"]))[KEY].inputs
+    own = measured(load_recipe(TINY, [OWN, "evaluation.prompts=[a bear]"]))[KEY].inputs
     assert {"packs/alignment", "packs/pretrain_256", "evaluation/pretrain_256/fixed_prompts"} <= set(own)
-    apart = measured(read_recipe(TINY, [OWN, "stages.pretrain_256.start_from=./other"]))[KEY].inputs
+    apart = measured(load_recipe(TINY, [OWN, "stages.pretrain_256.start_from=./other"]))[KEY].inputs
     assert [key for key in apart if key.startswith(("packs/", "evaluation/"))] == ["packs/pretrain_256"]
 
 
 @pytest.mark.integration
 def test_a_home_that_ran_without_them_gets_them_only_by_asking(tmp_path):
     home = str(tmp_path)
-    values = read_recipe(TINY, [OWN]).model_dump(mode="json", exclude={"metrics"})
+    values = load_recipe(TINY, [OWN]).model_dump(mode="json", exclude={"metrics"})
     assert Recipe.model_validate(values).metrics is None
     (tmp_path / "recipes").mkdir()
     (tmp_path / "recipes/current.yaml").write_text(yaml.safe_dump(values))

@@ -12,6 +12,7 @@ import pyarrow.parquet as pq
 import pytest
 
 import nextscale
+from nextscale.assets.home.home_file import mark_home
 from nextscale.assets.home.images.dropping import compact_images, prune_images, remove_documents
 from nextscale.assets.home.images.moving import release_unindexed_tars
 from nextscale.infra.errors import UserError
@@ -273,6 +274,7 @@ def test_outputs_on_another_disk_keep_their_images_even_if_it_is_not_mounted(tmp
 
 @pytest.mark.parametrize("spelling", ["home/", "link", "home/../home"])
 def test_another_spelling_of_the_home_cleans_the_same_files(tmp_path, spelling):
+    mark_home(str(tmp_path / "home"))
     publish_versions(tmp_path / "home")
     clean(expected := shutil.copytree(tmp_path / "home", tmp_path / "expected"))
     (tmp_path / "link").symlink_to("home")

@@ -18,8 +18,9 @@ from many_drops import LAST, STAGES, calls, curate, with_drops
 from small_project import small_recipe
 from tests.waiting import DEADLINE_SECONDS
 
-from nextscale.assets.execution.build import CHECKS_TAG, asset_key
+from nextscale.assets.execution.build import asset_key
 from nextscale.assets.execution.sources import report_drops, restore_drops
+from nextscale.assets.home.dagster_records import CHECKS_TAG
 from nextscale.assets.home.locate import NotReadyError, all_places, current_drops, locate
 from nextscale.assets.home.project import Project
 from nextscale.assets.partitions import FAMILIES

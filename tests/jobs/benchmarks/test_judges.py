@@ -51,4 +51,3 @@ def test_each_protocol_of_gedit_has_its_own_images(tmp_path, protocol, side, siz
 def test_only_gedit_has_two_protocols():
     with pytest.raises(ValidationError, match="only one `protocol`"):
         Benchmark(kind="scenes", protocol="area_512")
-    assert "protocol" not in Benchmark(kind="scenes").model_dump()

@@ -144,7 +144,6 @@ def test_an_encoder_replaces_the_default_model_of_clip(encoders: dict[str, dict[
     assert [one.setting for one in named_models(reward)] == ["encoder.model"]
     assert ClipReward(**reward.model_dump()) == reward
     assert ClipReward(**reward.model_dump() | {"encoder": None}) == ClipReward()
-    assert "encoder" not in ClipReward().model_dump()
     with pytest.raises(ValidationError, match="either model or encoder"):
         ClipReward(model="hf-hub:a/b", encoder=encoders["siglip"])
 

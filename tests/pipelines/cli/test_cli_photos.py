@@ -262,23 +262,6 @@ def test_crops_can_be_switched_off(photos, tmp_path):
     assert draft_with_fit(home, None, [], "off").recipe == as_written
 
 
-def test_a_home_from_before_passes_keeps_its_settings_until_it_is_fitted_again(photos, tmp_path):
-    home, source = str(tmp_path / "home"), ["sources.t2i.uri=photos"]
-    workers = {
-        "stages.pretrain.workers": 1,
-        "stages.pretrain.packs_per_step": 1,
-        "stages.pretrain.threads": 2,
-    }
-    fit = {"format": 1, "pixels": 128, "reason": "a CPU", "parts": {"level": {}, "workers": workers}}
-    (tmp_path / "home/recipes").mkdir(parents=True)
-    (tmp_path / "home/recipes/fit-photos.json").write_text(json.dumps(fit))
-    old = draft_with_fit(home, "photos", source)
-    assert (old.recipe.model.passes, old.recipe.curation.t2i.main_subject) == (None, None)
-    assert old.recipe.stages["pretrain"].steps == 3000
-    old.keep_recipe()
-    assert draft_with_fit(home, None, [], "auto").recipe.model.passes == 16
-
-
 def test_flowers_is_fine_tuned_with_settings_of_its_own_which_yield_to_the_users(tmp_path):
     def recipe(*settings):
         return draft_with_fit(str(tmp_path / "home"), "finetune", settings).recipe

@@ -141,11 +141,9 @@ def test_a_chat_without_images_still_accepts_the_options_that_releases_ignored()
         Chat(messages=MESSAGES, guidance=3).adjustments()
 
 
-def test_the_recipe_has_the_declared_defaults_and_stores_a_later_option_only_if_it_is_set():
+def test_the_recipe_has_the_declared_defaults():
     assert of_images(Sampling()) == SamplingOptions()
-    always = list(Sampling().model_dump())
-    assert always == list(DEFAULTS)[:8]
-    assert list(Sampling(skipped_scales=1).model_dump()) == [*always, "skipped_scales"]
+    assert list(Sampling().model_dump()) == list(DEFAULTS)
 
 
 def test_the_help_of_a_flag_has_its_description_and_range():

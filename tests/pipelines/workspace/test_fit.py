@@ -118,15 +118,10 @@ def test_the_choice_changes_only_when_asked(home, images, monkeypatch):
     assert started(home, source).recipe == draft(home, "folder", [source]).recipe
 
 
-@pytest.mark.parametrize("before", ["itself", "another recipe", "another recipe of 0.1.1", "0.1.0"])
-def test_a_home_that_began_without_a_fit_gets_none(home, images, tmp_path, before):
+@pytest.mark.parametrize("before", ["itself", "another recipe"])
+def test_a_home_that_began_without_a_fit_gets_none(home, images, before):
     source = images((400, 300))
-    if before == "another recipe of 0.1.1":
-        (tmp_path / "home/tokens/t2i/t2i-0000--256").mkdir(parents=True)
-    else:
-        begin(home, str(SHIPPED / "format-1/folder.yaml") if before == "0.1.0" else "folder", [source])
-    if before == "0.1.0":
-        (tmp_path / "home/recipes/layers.json").unlink()
+    begin(home, "folder", [source])
     if before.startswith("another"):
         begin(home, "demo")
     workspace = started(home, source)

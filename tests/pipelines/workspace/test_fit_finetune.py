@@ -3,6 +3,7 @@
 import shlex
 
 import pytest
+from tests.releases.old_homes import remove_layers
 
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
@@ -18,10 +19,10 @@ S = "stages.finetune."
 
 def begin_before_layers(home, *settings):
     """Store `finetune` as a release did that had neither layers nor a fit for it."""
-    earlier = ["format=2", "inference.reduced_decoding=null", "stages.finetune.readings=null"]
+    earlier = ["inference.reduced_decoding=null", "stages.finetune.readings=null"]
     earlier.append("curation.check_texts=false")
     recipe = begin(str(home), "finetune", [*earlier, "stages.finetune.steps=250", *settings]).recipe
-    (home / "recipes/layers.json").unlink()
+    remove_layers(home)
     return recipe
 
 

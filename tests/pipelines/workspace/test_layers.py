@@ -19,7 +19,7 @@ from nextscale.infra.files import storage
 from nextscale.infra.notices import Notice
 from nextscale.infra.plugins.settings import plugins_in
 from nextscale.infra.plugins.trust import is_trusted
-from nextscale.jobs.common.recipe import includes, read_recipe
+from nextscale.jobs.common.recipe import includes
 from nextscale.jobs.common.recipe.merge import flatten, get_value
 from nextscale.pipelines.api.announcements import describe_unused_sources
 from nextscale.pipelines.project import project_from_environment
@@ -244,11 +244,14 @@ def test_a_source_is_enough_to_curate_its_family(name, family, source, is_resume
     assert not list(describe_unused_sources(mixed))
 
 
-def test_a_file_of_format_2_curates_a_source_only_if_a_stage_needs_it():
-    edits, old = "sources.edit.uri=edits", str(SHIPPED / "format-2/photos.yaml")
+def test_a_file_of_format_2_curates_a_source_only_if_a_stage_needs_it(tmp_path):
+    (tmp_path / "old.yaml").write_text(
+        (SHIPPED / "photos.yaml").read_text().replace("format: 3", "format: 2")
+    )
+    edits, old = "sources.edit.uri=edits", "old.yaml"
     mixed = "stages.pretrain.mixture={t2i: 0.8, edit: 0.2}"
-    assert read_recipe(old, [edits]).curation.edit is None
-    assert read_recipe(old, [edits, mixed]).curation.edit
+    assert read(old, IMAGES, edits).recipe.curation.edit is None
+    assert read(old, IMAGES, edits, mixed).recipe.curation.edit
     with pytest.raises(UserError, match=r"mixes edit, but curation\.edit is null"):
         read("photos", edits, mixed, "curation.edit=null")
 

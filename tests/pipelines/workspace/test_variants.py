@@ -51,7 +51,6 @@ def test_runs_differ_only_in_what_their_seed_and_settings_affect(tmp_path):
     assert differences(plain, found["slow, seed 0"].model_copy(update={"seeds": []})) == {
         "stages.pretrain_256.learning_rate": (3e-3, 1e-4)
     }
-    assert not {"seeds", "variants"} & plain.model_dump().keys()  # earlier releases can read what is stored
 
 
 def test_a_run_owns_what_it_changes_and_all_after_it(tmp_path):

@@ -27,7 +27,7 @@ def test_own_values_override_the_included_ones_key_by_key(tmp_path):
     assert recipe.stages["pretrain"].mixture == {"t2i": 0.87, "understanding": 0}
     assert recipe.sources.t2i.kind == "scenes"  # Another kind does not inherit the folder's `uri`.
     assert recipe.curation.understanding is None
-    assert "include" not in recipe.model_dump()
+    assert recipe.include == {}
 
 
 def test_an_included_recipe_may_include_another(tmp_path):

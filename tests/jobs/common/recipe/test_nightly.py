@@ -61,9 +61,8 @@ def test_dagster_can_schedule_every_accepted_expression(fields: dict[int, str]) 
     assert next(schedule_execution_time_iterator(1.8e9, cron, "UTC"))
 
 
-def test_the_section_changes_no_saved_recipe_and_no_fingerprint() -> None:
+def test_the_section_changes_no_fingerprint() -> None:
     default, changed = small_recipe(), small_recipe("nightly={cron: 0 4 * * *, timezone: Asia/Tokyo}")
-    assert "nightly" not in default.model_dump()
     assert changed.model_dump()["nightly"] == {"cron": "0 4 * * *", "timezone": "Asia/Tokyo"}
     versions = [[asset.code_version(recipe) for asset in job_assets(recipe)] for recipe in (default, changed)]
     assert versions[0] == versions[1]

@@ -82,7 +82,6 @@ def test_every_curated_family_is_trained_on(recipe: Recipe) -> None:
 @pytest.mark.parametrize(
     ("file", "overrides", "unused"),
     [
-        ("0.1.1/paper-7b.yaml", [], ["subject", "thinking"]),
         ("paper-7b.yaml", ["stages.reasoning.mixture={thinking: 0, t2i: 1}"], ["thinking"]),
         ("paper-7b.yaml", ["curation.edit.in_context={}"], ["in_context"]),
     ],

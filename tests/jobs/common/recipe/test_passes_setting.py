@@ -9,9 +9,8 @@ from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 PHOTOS = str(SHIPPED / "photos.yaml")
 
 
-def test_passes_are_read_from_an_override_and_are_not_stored_unless_set():
+def test_passes_are_read_from_an_override():
     assert read_recipe(PHOTOS, ["model.passes=8"]).model.options()["passes"] == 8
-    assert "passes" not in read_recipe(str(SHIPPED / "folder.yaml")).model.model_dump()
 
 
 @pytest.mark.parametrize("value", ["3", "0", "32", "-4", "many"])

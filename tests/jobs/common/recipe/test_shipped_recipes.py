@@ -9,12 +9,13 @@ from tests.published import SD_VAE
 from tests.shipped_recipes import UNIFIED, list_required_settings
 
 from nextscale.jobs.common.recipe import read_recipe
+from nextscale.jobs.common.recipe.includes import list_shipped_files
 from nextscale.jobs.plan.estimate.network_sizes import tokenizer_shapes
 from nextscale.model.scales import level_schedules
 from nextscale.model.text import load_text_tokenizer
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.pipelines.cli.run import FROM_SCRATCH
-from nextscale.pipelines.workspace.recipes.drafting import SHIPPED, draft, shipped_recipes
+from nextscale.pipelines.workspace.recipes.drafting import draft, shipped_recipes
 
 RECIPES = list(shipped_recipes())
 WITH_AUTOENCODER = ("photos", "nextflow", *UNIFIED)
@@ -42,7 +43,7 @@ def test_a_recipe_loads_and_fits_its_published_autoencoder(published, name: str,
 
 
 def check_recipe_fits_together(name: str, tmp_path: Path) -> None:
-    recipe = read_recipe(str(SHIPPED / f"{name}.yaml"), list_required_settings(name))
+    recipe = read_recipe(str(list_shipped_files()[name]), list_required_settings(name))
     assert recipe.name == ("unified" if name in UNIFIED else name)
     if name in ("scenes-crowded", "scenes-moves"):  # they continue exports, with the shapes of `builtin`
         recipe = draft(str(tmp_path), name, ["tokenizer.pretrained=builtin"]).recipe

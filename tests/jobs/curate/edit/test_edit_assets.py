@@ -8,7 +8,8 @@ import dagster as dg
 import pytest
 
 from nextscale.assets.curate.edit import assets
-from nextscale.assets.execution.build import CHECKS_TAG, asset_key
+from nextscale.assets.execution.build import asset_key
+from nextscale.assets.home.dagster_records import CHECKS_TAG
 from nextscale.assets.home.locate import Locator, current_drops
 from nextscale.assets.home.project import Project
 from nextscale.assets.planner.plan import materialize_stale

@@ -1,22 +1,18 @@
 """Black bars are found in encoded videos, nothing else is taken for them, and no stage sees them."""
 
 import io
-from pathlib import Path
 
 import cv2
 import numpy as np
 import pytest
-import yaml
 from made_videos import make_video, moving
 from PIL import Image
 from support import iter_documents
 
 from nextscale.jobs.common.recipe import read_recipe
 from nextscale.jobs.curate.video.clips import box_of, cropped, open_video, split
-from nextscale.jobs.curate.video.settings import VideoCuration
 from nextscale.jobs.ingest.sources import VideoRecord
-from nextscale.pipelines.workspace.home import CURRENT
-from nextscale.pipelines.workspace.recipes.drafting import SHIPPED, begin, draft
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 
 FRAMES = moving(10)
 """96 x 64 pixels."""
@@ -104,21 +100,3 @@ def test_the_recipe_folder_keeps_ones_own_videos_without_their_bars(curate, tmp_
     frames = [np.asarray(Image.open(io.BytesIO(data))) for data in media.values()]
     assert {frame.shape for frame in frames} == {(64, 96, 3)}
     assert np.abs(frames[0] - FRAMES[0].astype(int)).mean() < 5
-
-
-def test_a_home_that_began_with_the_recipe_folder_of_an_earlier_release_keeps_it(tmp_path):
-    home, videos = str(tmp_path), ["sources.video.uri=videos"]
-    assert begin(home, "folder", videos).recipe == draft(home, "folder", videos).recipe
-    assert draft(home, "folder", videos).recipe.curation.video.crop_bars
-
-    own = [*videos, "curation.video.filters.max_looks_rank=0.9"]
-    Path(home, "recipes/layers.json").unlink()
-    stored = yaml.safe_load(Path(home, CURRENT).read_text()) | {"format": 2}
-    del stored["curation"]["t2i"]["altered_copies"], stored["inference"]["fast_kernels"]
-    del stored["inference"]["reduced_decoding"], stored["curation"]["check_texts"]
-    stored["curation"]["subject"]["pairs_per_picture"] = 3
-    stored["curation"]["video"] = VideoCuration().model_dump(mode="json", exclude={"crop_bars"})
-    stored["curation"]["video"]["filters"]["max_looks_rank"] = 0.9
-    Path(home, CURRENT).write_text(text := yaml.safe_dump(stored, sort_keys=False))
-    begin(home, "folder", own)
-    assert Path(home, CURRENT).read_text() == text

@@ -18,6 +18,7 @@ from tests.model.tokenizer import var_reference
 from tests.platforms import require_cuda_build
 
 from nextscale.jobs.common.recipe import read_recipe
+from nextscale.jobs.common.recipe.includes import list_shipped_files
 from nextscale.jobs.common.training.optimizers.deepspeed_setup import import_deepspeed
 from nextscale.jobs.common.training.optimizers.engine import start_engine
 from nextscale.jobs.common.training.process_group import ALONE
@@ -249,7 +250,7 @@ def test_generation_against_the_generator_on_fake_cuda(images):
 @pytest.mark.parametrize(("name", "billions"), [("one-gpu", 0.494), ("one-node", 1.544), ("paper-7b", 7.616)])
 def test_known_backbones_have_their_published_sizes(name, billions):
     weights = count_transformer_parameters(
-        Learner(shapes_of(read_recipe(str(SHIPPED / f"{name}.yaml"))), frozen=True)
+        Learner(shapes_of(read_recipe(str(list_shipped_files()[name]))), frozen=True)
     )
     assert (weights.whole - weights.learning) / 1e9 == pytest.approx(billions, abs=0.001)
 

@@ -16,12 +16,9 @@ from nextscale.assets.execution.model_check import settings_of
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.locate import Place
 from nextscale.assets.home.project import Project
-from nextscale.assets.planner.status import StageStatus
 from nextscale.infra.errors import UserError
 from nextscale.infra.hardware.machines import Gpu, Machine
 from nextscale.infra.launching.launch import InProcessLauncher
-from nextscale.infra.outputs.catalogue import Counts
-from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.fingerprints.places import as_compared
 from nextscale.jobs.common.training.checkpoints.manager import Checkpoints
@@ -31,7 +28,6 @@ from nextscale.jobs.generate.device import job_device
 from nextscale.jobs.plan.estimate.gpu_cards import Card, Hardware, parse_card
 from nextscale.jobs.plan.estimate.memory_fit import Fitter
 from nextscale.jobs.plan.preflight.memory import hardware_of
-from nextscale.pipelines.api.announcements import describe_training_caveats
 from nextscale.pipelines.api.build import build
 from nextscale.pipelines.cli.plan import plan
 from nextscale.pipelines.workspace.home import resume
@@ -277,25 +273,6 @@ def test_a_home_remembers_what_its_recipe_left_open(tmp_path, machine):
     assert "gradient_checkpointing" in project.recipe.stages["alignment"].model_fields_set
     draft(str(tmp_path), "one-node").keep_recipe()
     assert "gradient_checkpointing" not in resume(str(tmp_path)).recipe.stages["alignment"].model_fields_set
-
-
-@pytest.mark.parametrize(
-    ("zero_stage", "figures", "warns"),
-    [
-        (2, {"trained_parameters": 6e8}, True),
-        (1, {"trained_parameters": 6e8}, False),
-        (2, {"trained_parameters": 4e8}, False),
-        (2, {"trained_parameters": 6e8, "learnt_from_all_packs": True}, False),
-    ],
-)
-def test_a_stage_that_0_1_1_trained_on_some_packs_is_named(project_of, zero_stage, figures, warns):
-    own = ("offload_optimizer=true", f"zero_stage={zero_stage}")
-    project = project_of("one-gpu", *(f"stages.pretrain_256.{one}" for one in own))
-    key, folder = "training/pretrain_256", f"{project.home}/checkpoints/pretrain_256/f"
-    made = Manifest(asset=key, partition=None, fingerprint="f", files=(), counts=Counts(), metadata=figures)
-    Output(folder).commit(made)
-    lines = list(describe_training_caveats(project, [StageStatus(key, None, "fresh", None, folder)]))
-    assert [line.endswith("/checkpoints/pretrain_256 elsewhere") for line in lines] == [True] * warns
 
 
 def test_on_cpus_nothing_is_chosen(project_of, monkeypatch):

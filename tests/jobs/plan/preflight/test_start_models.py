@@ -16,6 +16,7 @@ from nextscale.infra.notices import Notice
 from nextscale.jobs.common.fingerprints.places import find_weights
 from nextscale.jobs.common.models.load import load_transformer
 from nextscale.jobs.common.recipe import read_recipe
+from nextscale.jobs.common.recipe.includes import list_shipped_files
 from nextscale.jobs.plan.preflight.start_models import check_starts
 
 RECIPES = Path(__file__).parents[4] / "pipelines/recipes"
@@ -24,7 +25,7 @@ BUILTIN = find_weights("builtin/")
 
 def checked(recipe, *overrides):
     """The warnings about a recipe."""
-    read = read_recipe(str(RECIPES / f"{recipe}.yaml"), list(overrides))
+    read = read_recipe(str(list_shipped_files()[recipe]), list(overrides))
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always", Notice)
         check_starts(read)

@@ -25,6 +25,7 @@ from nextscale.jobs.common.fingerprints.pins import apply_pins
 from nextscale.jobs.common.fingerprints.places import find_weights
 from nextscale.jobs.common.models.load import load_tokenizer, load_transformer, new_transformer
 from nextscale.jobs.common.recipe import Recipe, read_recipe
+from nextscale.jobs.common.recipe.includes import list_shipped_files
 from nextscale.jobs.plan.preflight.model_checks import check_models
 from nextscale.jobs.tokenize.tokenizer.check import check_tokenizer
 from nextscale.jobs.tokenize.tokenizer.pretrained import config_of
@@ -104,7 +105,7 @@ def test_nothing_of_the_tokenizer_is_trained_or_waits_for_data():
 @pytest.mark.parametrize("name", ["demo", "scenes", "scenes-more", "scenes-refine", "scenes-stories"])
 def test_one_setting_replaces_the_trainings_of_a_shipped_recipe(name):
     settings = ["tokenizer.pretrained=builtin", "tokenizer.level=none"]
-    recipe = read_recipe(str(SHIPPED / f"{name}.yaml"), settings)
+    recipe = read_recipe(str(list_shipped_files()[name]), settings)
     assert not any(asset.is_training for asset in of_tokenizer(recipe).values())
     check_tokenizer(recipe)
 
