@@ -83,9 +83,6 @@ class LineageOutputs:
         return [place for place in self.made(group) if wanted & set(input_folders(place))]
 
 
-"""The earlier name of the class, which users' programs may import."""
-
-
 def finished(places: Sequence[Place], recipe: Recipe) -> LineageOutputs:
     """Collect the finished outputs among `places`, and the recipe's sources, for lineage queries."""
     published = [place for place in places if place.manifest is not None and not place.is_borrowed]

@@ -6,7 +6,7 @@ from typing import Any
 
 import torch
 
-from nextscale.infra.config.inference import Inference
+from nextscale.infra.config.inference import PLAIN_INFERENCE, Inference
 from nextscale.infra.errors import UserError
 from nextscale.infra.hardware.precision import SLOW_BF16, cpu_has_bf16
 from nextscale.infra.job import JobSpec
@@ -80,7 +80,7 @@ def choose_runner(device: torch.device, dtype: torch.dtype, inference: Inference
     `inference` is the recipe's section. Without a recipe, the tokenizer computes as the transformer does.
     """
     precision = {torch.bfloat16: "bf16", torch.float32: "fp32"}.get(dtype, "auto")
-    return Runner(str(device), inference or Inference.model_validate({"precision": precision}))
+    return Runner(str(device), inference or PLAIN_INFERENCE.model_copy(update={"precision": precision}))
 
 
 def tokenizer_dtype(transformer: torch.dtype, device: torch.device | None = None) -> torch.dtype:

@@ -23,7 +23,7 @@ _LOG = logging.getLogger(__name__)
 _MIGRATING = threading.RLock()
 """The lock that keeps this process's other threads from reading a migration that is still being planned."""
 
-_IN_MEMORY: dict[str, list[bytes | None]] = {}
+_IN_MEMORY: dict[str, list[object]] = {}
 """The result of `_read_state` for each read-only home when it was migrated in memory."""
 
 
@@ -39,12 +39,12 @@ def migrate_home(home: str) -> None:
         UserError: the home has a newer format, or cannot be migrated. It is then unchanged.
     """
     with _MIGRATING:
-        if home in _IN_MEMORY and _IN_MEMORY[home] != _read_state(home):  # Its owner has used it since.
+        if home in _IN_MEMORY and _IN_MEMORY[home] != _read_state(home):
             held_files.release(home)
             del _IN_MEMORY[home]
         if not _needs_migration(home):
             return
-        is_read_only = not (storage.is_remote(home) or os.access(home, os.W_OK))
+        is_read_only = _is_read_only(home)
         with _explain_failure(), nullcontext() if is_read_only else in_turn(_locate_lock(home)):
             if (found := home_file.find_home_file(home)) and found.pending:
                 move_staged_files(home, found.pending)
@@ -81,9 +81,14 @@ def _migrate(home: str, is_read_only: bool) -> None:
         _LOG.warning("%s", warning)
 
 
-def _read_state(home: str) -> list[bytes | None]:
-    """Return the stored content of the files that change when a home is migrated or gets another recipe."""
-    return [storage.find_stored_bytes(storage.join(home, path)) for path in (home_file.FILE, CURRENT)]
+def _is_read_only(home: str) -> bool:
+    return not (storage.is_remote(home) or os.access(home, os.W_OK))
+
+
+def _read_state(home: str) -> list[object]:
+    """Return a value that changes when a home is migrated, gets another recipe or becomes writable."""
+    files = [storage.find_stored_bytes(storage.join(home, path)) for path in (home_file.FILE, CURRENT)]
+    return [*files, _is_read_only(home)]
 
 
 def _locate_lock(home: str) -> Path:

@@ -24,7 +24,7 @@ _MAX_SAFE_PARAMETERS = 500_000_000
 
 def run_steps(home: str) -> tuple[int, list[str]]:
     """Write the files that bring a home to the current format. Return its old format and any warnings."""
-    found, warnings = home_file.find_home_file(home), []
+    found, warnings = home_file.find_home_file(home), list[str]()
     before = found.format if found else 1
     if found is None:
         found, warnings = _leave_first_format(home)

@@ -35,6 +35,7 @@ from tests.releases.old_homes import (
     UNIFIED_COMMAND,
     WEB,
     OldProject,
+    unpack_release,
 )
 
 import nextscale
@@ -44,7 +45,7 @@ from nextscale.assets.pack import packing
 from nextscale.assets.train import training
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
-from nextscale.infra.outputs.manifest import Output
+from nextscale.infra.outputs.manifest import Output, read_manifest
 from nextscale.jobs.common.formats.token_readers import DocumentReader, PackReader
 from nextscale.jobs.curate.t2i import score as score_job
 from nextscale.jobs.pack import run as pack_job
@@ -368,11 +369,12 @@ def test_a_home_of_nextflow_keeps_its_trial_its_answers_its_takedown_and_its_que
         "training/sft"
     ]
 
-    captions = project.catalogue("t2i/captioned", ["sample_id", "source", "caption"])
-    assert any("petals" in (one or "") for one in captions["caption"].to_pylist())
-    shutil.rmtree("nextflow-home/curated/t2i/captioned")
-    project.run("t2i/captioned")
-    assert project.catalogue("t2i/captioned", ["sample_id", "source", "caption"]) == captions
+    (folder,) = project.folders("video/interleaved")
+    answered = read_manifest(folder).hash
+    assert "petals" in str(project.catalogue("video/interleaved").to_pylist())
+    shutil.rmtree(folder)
+    project.run("video/interleaved")
+    assert read_manifest(folder).hash == answered
 
 
 def list_stored_photos():
@@ -704,14 +706,15 @@ def read_only(home):
 
 
 @pytest.mark.parametrize("release", mark_middle_releases(RELEASES))
-def test_a_read_only_home_opens(open_project, caplog, release):
+def test_a_read_only_home_opens(open_project, caplog, tmp_path_factory, release):
     with TemporaryDirectory() as folder:  # which, unlike `tmp_path`, others can reach
         old = open_project(release, Path(folder))
         model = old.models("pretrain")[0]["model"]  # imports what another user may not be able to read
         old("trace", "04.png")
         outputs = old.status()
         shutil.rmtree(old.home)
-        stored = open_project(release, Path(folder)).files()
+        shutil.copytree(unpack_release(release, tmp_path_factory.getbasetemp()) / "home", old.home)
+        stored = old.files()
         os.chmod(folder, 0o777)
         with read_only(old.home):
             assert old.status() == outputs

@@ -159,7 +159,9 @@ def _parse_baseline(section: type[BaseModel]) -> Mapping[str, Any]:
     fields, changed = section.model_fields, AT_BASELINE.list_values(section)
     return {
         # Building a validator is slow, so an unchanged default is taken from the field.
-        name: TypeAdapter(fields[name].annotation).validate_python(value, context=AT_BASELINE.context)
+        name: TypeAdapter(fields[name].rebuild_annotation()).validate_python(
+            value, context=AT_BASELINE.context
+        )
         if name in changed
         else get_default(fields[name])
         for name, value in look_up_defaults(section, BASELINE).items()

@@ -61,6 +61,11 @@ def inherit(
         return values
     # The hub is contacted only if the recipe is incomplete without the model's settings.
     is_needed = not {"tokenizer", "levels"} <= values.keys()
+    # A complete recipe loses a stage's inherited keys when a setting replaces that stage.
+    has_inherited = _as_dict(values.get("tokenizer")).get("pretrained") == name
+    is_needed |= has_inherited and any(
+        "level" not in _as_dict(one) for one in _as_dict(values.get("stages")).values()
+    )
     if before not in (None, name) and _as_dict(written.get("tokenizer")).get("pretrained") == before:
         try:
             taken = _read_inherited_values(str(before), dict(written), True, home)

@@ -18,9 +18,9 @@ from pydantic import BaseModel
 from pydantic.json_schema import GenerateJsonSchema, models_json_schema
 from pydantic_core import core_schema
 
+from nextscale.infra.config.section import TAGS, default_to_json
 from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.defaults import TAGS, default_to_json
 from nextscale.jobs.curate.scores.builtin_settings import BUILTINS, PREFIX
 from nextscale.model.transformer import config
 

@@ -15,10 +15,10 @@ from typing import Annotated, Any, Literal, Union, get_args, get_origin
 
 from pydantic import BaseModel
 
+from nextscale.infra.config.section import TAGS
 from nextscale.infra.errors import UserError
 from nextscale.infra.plugins.settings import Plugin, plugins_in
 from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.defaults import TAGS
 from nextscale.jobs.common.recipe.schema import _description
 from nextscale.pipelines.workspace.recipes.recipe_changes import has_dotted_entries, to_json
 

@@ -143,7 +143,7 @@ def test_a_chat_without_images_still_accepts_the_options_that_releases_ignored()
 
 def test_the_recipe_has_the_declared_defaults():
     assert of_images(Sampling()) == SamplingOptions()
-    assert list(Sampling().model_dump()) == list(DEFAULTS)
+    assert Sampling().model_dump() == DEFAULTS
 
 
 def test_the_help_of_a_flag_has_its_description_and_range():
