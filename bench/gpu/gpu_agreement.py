@@ -99,7 +99,9 @@ def _model(device: str, dtype: torch.dtype) -> Model:
 
 
 def _runner(device: str, dtype: torch.dtype) -> Runner:
-    return Runner(device, Inference(precision="fp32" if dtype == torch.float32 else "bf16"))
+    return Runner(
+        device, Inference(precision="fp32" if dtype == torch.float32 else "bf16", fast_kernels=False)
+    )
 
 
 def _prompts(model: Model) -> list[list[TextPart]]:

@@ -34,9 +34,9 @@ from nextscale.model.winograd import WinogradConv2d
 
 IMAGES = 4
 FORMS = {
-    "plain": Inference(),
+    "plain": Inference(fast_kernels=False),
     "fast": Inference(fast_kernels=True),
-    "int8": Inference(),
+    "int8": Inference(fast_kernels=False),
     "bf16": Inference(precision="bf16", fast_kernels=True),
 }
 ENCODERS = {"dinov2": "facebook/dinov2-small", "siglip": "google/siglip-base-patch16-224"}
