@@ -47,7 +47,6 @@ _LAST_DEFAULTS: Defaults = {
     "Inference": {"fast_kernels": True},
     "RaftFlow": {"device": None},
     "SubjectCuration": {"min_similarity": "auto", "pairs_per_picture": 5},
-    "Recipe": {"share_images": True},
 }
 """The defaults in which a new home of release 0.8.0 differed from the baseline."""
 
@@ -69,10 +68,10 @@ def convert_stored_recipes(home: str) -> StoredRecipes:
         UserError: the current recipe or the layers are damaged, or a newer release wrote them.
     """
     # Homes that were first curated before release 0.7.0 share no images.
-    shares = storage.exists(
-        storage.join(home, "recipes/shares-images")
-    ) or "curated" not in storage.list_folders(home)
-    defaults = _LAST_DEFAULTS | {"Recipe": {"share_images": shares}}
+    is_marked, is_curated = (
+        storage.is_there(f"{home}/{path}") for path in ("recipes/shares-images", "curated")
+    )
+    defaults = _LAST_DEFAULTS | {"Recipe": {"share_images": is_marked or not is_curated}}
     values, first_values = (_read_values(storage.join(home, path)) for path in (CURRENT, _FIRST_RECIPE))
     first_values = values if values and _is_of_first_release(values) else first_values
     current = _convert_current(home, values, defaults) if values else None
@@ -89,9 +88,9 @@ def convert_stored_recipes(home: str) -> StoredRecipes:
         ids = {name: recipe_id(recipe) for name, (_, recipe) in history.items()}
         _convert_layers(home, current, {recipe.name: recipe for _, recipe in older}, ids)
     if not older:
-        return StoredRecipes(
-            HomeFile(defaults=defaults, recipe_format=None if current or history else 2), current, first
-        )
+        # Release 0.1.1 stored no recipe in a home that only Dagster had used.
+        unstated = None if current or history else 2
+        return StoredRecipes(HomeFile(defaults=defaults, recipe_format=unstated), current, first)
     last_values, last = older[-1]
     file = HomeFile(defaults=_add_older_defaults(defaults, last), recipe_format=_find_format(last_values))
     return StoredRecipes(file, current, first)
@@ -198,9 +197,8 @@ def _convert_layers(home: str, current: Recipe, older: dict[str, Recipe], ids: d
         ids: the new id of each archived recipe by its old id.
     """
     uri = storage.join(home, layers.FILE)
-    with suppress(
-        ValueError, TypeError, AttributeError, RecursionError
-    ):  # `read_layers` reports a damaged file.
+    # `read_layers` reports a damaged file.
+    with suppress(ValueError, TypeError, AttributeError, RecursionError):
         stored = json.loads(storage.find_bytes(uri) or b"")
         for one in filter(None, (stored.get("current"), stored.get("previous"))):
             one.pop("is_inferred", None)
