@@ -211,3 +211,7 @@ reference/migrating.md#migrating-from-011: repository/CHANGELOG.md#020
 reference/migrating.md#faults-that-may-need-a-rebuild: repository/CHANGELOG.md#020
 reference/migrating.md#changed-behaviour: repository/CHANGELOG.md#020
 reference/migrating.md#migrating-from-010: repository/CHANGELOG.md#011
+vlm.md: reference/vlm.md
+vlm.md#backends: guide/captions.md#choose-a-backend
+vlm.md#caption-a-folder: guide/captions.md
+vlm.md#limit-the-time: guide/captions.md#limit-the-time

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.integration
 ROOT = Path(__file__).parents[2]
 INDEX = "# Home\n\n## Guides\n\n| page |\n|---|\n| [Guide](guide.md) |\n"
 
-FROZEN = ("pipelines/recipes/format-", "pipelines/recipes/0.", "model/weights/", "tests/releases/")
+FROZEN = ("model/weights/", "tests/releases/")
 """The records of earlier releases are never edited, so they may name a page that redirects."""
 
 

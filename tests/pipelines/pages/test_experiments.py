@@ -245,4 +245,4 @@ def test_a_launch_drops_only_the_restarts_that_continuing_a_model_added(home, re
     with visit(home) as visitor:
         plan = visitor.read("/training/plan", stage="finetune", learning_rate="1e-3")
     assert ("warms up again" in plan) == is_kept
-    assert ("stages.finetune.restarts: null" in plan) != is_kept
+    assert ("stages.finetune.restarts: []" in plan) != is_kept
