@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from nextscale.infra.system.url_secrets import remove_url_secrets
+
 
 class UserError(Exception):
     """An error that the user can fix, such as a wrong setting or a missing file.
@@ -23,7 +25,7 @@ class UserError(Exception):
     def __str__(self) -> str:
         place = f"{self.where}: " if self.where else ""
         fix = f". {self.fix}" if self.fix else ""
-        return f"{place}{self.what}{fix}".replace("\n", " ")
+        return remove_url_secrets(f"{place}{self.what}{fix}").replace("\n", " ")
 
 
 class StoppedError(UserError):
@@ -49,5 +51,5 @@ def is_interrupt(error: BaseException) -> bool:
 
 
 def one_line(error: BaseException) -> str:
-    """Return an error's message on one line, truncated to 200 characters."""
-    return " ".join(str(error).split())[:200]
+    """Return an error's message on one line, without the secrets of URLs, truncated to 200 characters."""
+    return " ".join(remove_url_secrets(str(error)).split())[:200]

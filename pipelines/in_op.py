@@ -10,6 +10,7 @@ import dagster as dg
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.reporter import SilentReporter
+from nextscale.infra.system.url_secrets import remove_url_secrets
 
 SECONDS = 10.0
 """The minimum time in seconds between two progress lines of one job."""
@@ -32,7 +33,7 @@ class RunLog(SilentReporter):
 
     def log(self, message: str) -> None:
         """Write a message to the Dagster run's log at once, prefixed with the job's name."""
-        self._log.info(f"{self._name}: {message}")
+        self._log.info(f"{self._name}: {remove_url_secrets(message)}")
 
 
 @contextmanager

@@ -12,6 +12,7 @@ from nextscale.assets.execution.metadata import picture_markdown
 from nextscale.infra.launching.job_progress import JobProgress
 from nextscale.infra.reporter import Reporter
 from nextscale.infra.system.turns import raise_if_canceled
+from nextscale.infra.system.url_secrets import remove_url_secrets
 
 SECONDS = 2.0
 """The minimum number of seconds between two progress lines, or two metric reports, sent to Dagster.
@@ -67,6 +68,7 @@ class DagsterReporter:
 
     def log(self, message: str) -> None:
         """Write a message to the Dagster step's log and to the second reporter."""
+        message = remove_url_secrets(message)
         self._watch.log(message)
         with self._lock:
             self._context.log.info(message)

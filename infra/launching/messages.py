@@ -19,6 +19,7 @@ from dagster_pipes import (
 from nextscale.infra.errors import StoppedError, UserError
 from nextscale.infra.files.full_disk import DiskFullError
 from nextscale.infra.reporter import Reporter
+from nextscale.infra.system.url_secrets import remove_url_secrets
 
 _KINDS = {"progress", "figures", "picture", "log", "error"}
 _ERROR_TYPES = {"stopped": StoppedError, "disk_full": DiskFullError}
@@ -46,12 +47,13 @@ class MessageReporter:
 
     def log(self, message: str) -> None:
         """Write a message with one line of log text."""
-        self._send("log", message=message)
+        self._send("log", message=remove_url_secrets(message))
 
     def error(self, error: UserError) -> None:
         """Write a message with a `UserError`, which the launcher raises again when it reads the message."""
         flags = {flag: True for flag, kind in _ERROR_TYPES.items() if isinstance(error, kind)}
-        self._send("error", what=error.what, where=error.where, fix=error.fix, **flags)
+        what, where, fix = map(remove_url_secrets, (error.what, error.where, error.fix))
+        self._send("error", what=what, where=where, fix=fix, **flags)
 
     def _send(self, kind: str, **content: Any) -> None:
         message = {

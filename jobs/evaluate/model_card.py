@@ -14,6 +14,7 @@ from huggingface_hub import ModelCard, ModelCardData
 
 from nextscale import __version__
 from nextscale.infra.outputs.manifest import read_manifest
+from nextscale.infra.system.url_secrets import remove_url_secrets
 from nextscale.jobs.common.fingerprints.shipped_models import find_shipped
 from nextscale.jobs.common.models.card_settings import Card
 from nextscale.jobs.common.models.exported import Exported, Training
@@ -173,7 +174,7 @@ def model_card(
         accuracy=[_accuracy(tag, figures) for tag in accuracy],
         wrong=[_words(tag) for tag, share in accuracy.items() if share < OFTEN_WRONG],
     )
-    return str(card.content)
+    return remove_url_secrets(str(card.content))
 
 
 def _start(recipe: Recipe) -> str | None:

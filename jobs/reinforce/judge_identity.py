@@ -8,11 +8,11 @@ import torch.
 from __future__ import annotations
 
 import json
-import re
 from contextlib import suppress
 
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.formats import require_json_format
+from nextscale.infra.system.url_secrets import remove_url_secrets
 from nextscale.jobs.common.vlm.settings import VlmSettings
 from nextscale.jobs.reinforce.settings import (
     AnyReward,
@@ -54,7 +54,7 @@ def addresses(section: Reinforcement, vlm: VlmSettings) -> dict[str, str]:
         else getattr(reward, "url", None)
         for name, reward in section.rewards.items()
     }
-    return {name: re.sub(r"//[^/]*@", "//", url) for name, url in urls.items() if url}
+    return {name: remove_url_secrets(url) for name, url in urls.items() if url}
 
 
 def record_judge_urls(output: str, now: dict[str, str]) -> None:

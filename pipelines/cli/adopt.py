@@ -6,7 +6,7 @@ from typing import Annotated
 
 import typer
 
-from nextscale.infra.system.terminal_text import printable
+from nextscale.infra.system.terminal_text import escape_controls, printable
 from nextscale.pipelines.cli.arguments.options import HomeOption
 
 
@@ -46,7 +46,7 @@ def adopt(
     with stdout_to_stderr():
         changes = adopt_model(stored, keep_settings, dry_run)
     for key, value in changes.items():
-        print(printable(f"{key}: {format_yaml(value)}"))
+        print(escape_controls(f"{key}: {format_yaml(value)}"))
     if dry_run:
         print(f"settings that would change: {len(changes)}")
         return

@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Annotated
 import typer
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.system.terminal_text import printable
+from nextscale.infra.system.terminal_text import escape_controls, printable
 from nextscale.pipelines.cli.arguments.options import HomeOption, WhereOption, parse_where
 
 if TYPE_CHECKING:
@@ -98,7 +98,7 @@ def _replace_text(
 
     changes = replace_text(workspace, family, Replacement(*phrases, whole_words), where, dry_run)
     for one in changes:
-        print(printable("{record}: {old} -> {new}".format(**one)))
+        print(escape_controls("{record}: {old} -> {new}".format(**one)))
     print(f"texts {'that would change' if dry_run else 'changed'}: {len(changes):,}")
 
 

@@ -29,6 +29,7 @@ from nextscale.infra.errors import StoppedError, UserError, is_interrupt
 from nextscale.infra.files.full_disk import find_full_disk
 from nextscale.infra.notices import Notice
 from nextscale.infra.system.terminal_text import printable
+from nextscale.infra.system.url_secrets import remove_url_secrets
 from nextscale.pipelines.cli import (
     adopt,
     clean,
@@ -223,7 +224,7 @@ class _Stderr(logging.Handler):
 
     def emit(self, record: logging.LogRecord) -> None:
         prefix = "warning: " if record.levelno >= logging.WARNING else ""
-        print(prefix + record.getMessage(), file=sys.stderr)
+        print(prefix + remove_url_secrets(record.getMessage()), file=sys.stderr)
 
 
 @cache
@@ -275,7 +276,7 @@ def _print_error(line: str) -> None:
 
 @cache
 def _warn_once(line: str) -> None:
-    print(f"warning: {line}", file=sys.stderr)
+    print(f"warning: {remove_url_secrets(line)}", file=sys.stderr)
 
 
 def _exit_immediately(line: str) -> NoReturn:

@@ -10,7 +10,7 @@ from typing import Annotated
 
 import typer
 
-from nextscale.infra.system.terminal_text import printable
+from nextscale.infra.system.terminal_text import escape_controls, printable
 from nextscale.pipelines.cli.arguments.options import (
     FitOption,
     HomeOption,
@@ -81,7 +81,7 @@ def recipe(
 
 def _print_values(rows: list[tuple[str, str, str]]) -> None:
     """Print a line for each value. A long value is never cut or wrapped, so that `grep` finds it whole."""
-    settings = [printable(f"{key}={value}") for key, value, _ in rows]
+    settings = [escape_controls(f"{key}={value}") for key, value, _ in rows]
     width = max((len(one) for one in settings if len(one) <= 60), default=0)
     for setting, (_, _, origin) in zip(settings, rows, strict=True):
         print(f"{setting:<{width}}  # {printable(origin)}")

@@ -150,6 +150,16 @@ def test_the_card_has_the_recipes_credits_licence_and_limits(tmp_path):
         assert part in card
 
 
+def test_a_model_card_and_its_settings_have_no_secrets_of_urls(tmp_path):
+    recipe, credit = (
+        draft(str(tmp_path), "emoji").recipe,
+        "See https://jane:hunter2@a.test/?id=1&token=hunter2",
+    )
+    settings = exported_with("builtin").model_copy(update={"credits": [credit]})
+    assert "- See https://a.test/?id=1\n" in model_card("emoji", recipe, settings, None)
+    assert type(settings).model_validate(settings.model_dump()).credits == ["See https://a.test/?id=1"]
+
+
 @pytest.mark.integration
 def test_the_shipped_model_generates_held_out_compositions(things):
     model = emoji.Model("emoji", None)

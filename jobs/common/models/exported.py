@@ -20,12 +20,13 @@ from operator import not_
 from pathlib import Path
 from typing import Annotated, Self
 
-from pydantic import Field, ValidationError, model_validator
+from pydantic import AfterValidator, Field, ValidationError, model_validator
 
 from nextscale.infra.config.section import Section, Weights, is_none
 from nextscale.infra.errors import UserError
 from nextscale.infra.files.text import decode_text
 from nextscale.infra.outputs.formats import require_json_format
+from nextscale.infra.system.url_secrets import remove_url_secrets
 from nextscale.jobs.common.fingerprints.baseline import AT_BASELINE
 from nextscale.jobs.common.fingerprints.shipped_models import SETTINGS as SETTINGS
 from nextscale.jobs.common.media.words import fold, words
@@ -76,7 +77,7 @@ class Exported(Section):
     """The model's trainings in order, beginning with those of the model that it was fine-tuned from."""
     refinement: Refinement | None = Field(default=None, exclude_if=is_none)
     """The sampling settings of the model's diffusion decoder, or None if it has no diffusion decoder."""
-    credits: list[str] = Field(default=[], exclude_if=not_)
+    credits: list[Annotated[str, AfterValidator(remove_url_secrets)]] = Field(default=[], exclude_if=not_)
     """The credits for the training data, including those of the model that this one was fine-tuned from."""
     families: list[str] | None = Field(default=None, exclude_if=is_none)
     """The families (task types) that the model was trained on, or None if they are unknown."""

@@ -5,9 +5,12 @@ A card is meant to be published, so the summary contains no paths and no secrets
 
 from __future__ import annotations
 
-from pydantic import Field
+from typing import Annotated
+
+from pydantic import AfterValidator, Field
 
 from nextscale.infra.config.section import Section
+from nextscale.infra.system.url_secrets import remove_url_secrets
 
 MARKDOWN = "data/card.md"
 
@@ -64,4 +67,4 @@ class CardSettings(Section):
     """The benchmarks against which each family's data is decontaminated."""
     forgotten: int
     """The number of record and document ids that the project has forgotten (excluded on request)."""
-    credits: list[str]
+    credits: list[Annotated[str, AfterValidator(remove_url_secrets)]]

@@ -1,0 +1,84 @@
+"""Remove users, passwords, signatures and tokens from the URLs in a text that is logged or published."""
+
+from __future__ import annotations
+
+import re
+from urllib.parse import quote, unquote
+
+_URL = re.compile(r"(?<=[a-zA-Z\d]://)[^\s\"<>`\\]+")
+"""The pattern for the part of a URL after its scheme."""
+
+# A password may hold unescaped delimiters. After a colon, digits and a delimiter are a port instead.
+_USER = re.compile(r"[\w.~%+!$*=&@-]*(?::(?!\d*(?:[/?#,;)]|$))[!-?A-~]*)?@(?:[\w.~%+!$*=&-]*@)*", re.ASCII)
+_AZURE_SCHEMES = ("abfs://", "abfss://", "wasb://", "wasbs://")
+"""The schemes in which the name before an `@` is a storage container."""
+
+_PARAMETER = re.compile(
+    r"(?P<separator>&amp;|[?&#]|(?P<in_path>;))(?P<name>[\w.%\[\]-]{1,64})="
+    r"(?P<value>(?:(?![&#;')\]])(?(in_path)(?!\?))[!-~])*(?<![.,:!?]))",
+    re.ASCII,
+)
+"""The pattern for a separator, a name and a value. Final punctuation belongs to the surrounding sentence."""
+
+_SECRET = re.compile(
+    r".*(?:token|signature|secret|password|passwd|credentials?|(?:api|access|auth|secret|private)key(?:id)?"
+    r"|subscriptionkey|sessionid|sessid)"
+    r"|sig|auth|authorization|jwt|hmac|pwd|pass|hdnts|hdnea|rlkey|resourcekey|googleaccessid|keypairid|qak"
+)
+"""The pattern for the names of secret parameters, in lower case and without punctuation."""
+_SOMETIMES_SECRET = frozenset({"key", "code", "s", "sid", "sign", "session", "ticket", "hm", "oh"})
+"""The names of the parameters that are secret if their value is as long as a key."""
+_KEY = re.compile(r"(?=.*\d)[\w%+/=~.-]{20,}")
+_SIGNED_WITH = re.compile(
+    r"x(?:amz|goog).*|expires|policy|user(?:name)?|login|s[eprtv]|spr|sip|srt|ss|sk(?:oid|tid|[tesv])"
+)
+"""The pattern for the names of the parameters that accompany a secret, and are removed only with one."""
+
+_REMOVED = " "
+"""The mark before the `?` or `#` of a removed parameter. No URL contains it."""
+_AFTER_REMOVED = re.compile(rf"{_REMOVED}([?#])(&amp;|&)?")
+
+_MAX_NESTING = 3
+"""The number of levels to which URLs in the parameters of other URLs are cleaned."""
+
+
+def remove_url_secrets(text: str) -> str:
+    """Remove the user, the password and the secret parameters from each URL in a text.
+
+    Secret parameters, such as signatures, tokens and API keys, are recognised by their names. All other
+    parameters stay exactly as they are written.
+    """
+    return _clean_text(text, _MAX_NESTING)
+
+
+def _clean_text(text: str, depth: int) -> str:
+    def clean(found: re.Match[str]) -> str:
+        # A proxy's or an archive's URL contains another URL.
+        parts = found[0].split("://")
+        if not text.endswith(_AZURE_SCHEMES, 0, found.start()):
+            parts = [part[user.end() :] if (user := _USER.match(part)) else part for part in parts]
+        return _clean_parameters("://".join(parts), depth)
+
+    return _URL.sub(clean, text) if depth and "://" in text else text
+
+
+def _clean_parameters(url: str, depth: int) -> str:
+    found = [(one, re.sub(r"[\W_]", "", unquote(one["name"]).lower())) for one in _PARAMETER.finditer(url)]
+    has_secret = any(_is_secret(name, one["value"]) for one, name in found)
+    parts, at = [], 0
+    for one, name in found:
+        separator, written_name, value = one.group("separator", "name", "value")
+        parts.append(url[at : one.start()])
+        at = one.end()
+        if has_secret and (_is_secret(name, value) or _SIGNED_WITH.fullmatch(name)):
+            parts.append(_REMOVED + separator if separator in "?#" else "")
+            continue
+        if (inner := _clean_text(decoded := unquote(value), depth - 1)) != decoded:
+            value = quote(inner, safe="") if value != decoded else inner
+        parts.append(f"{separator}{written_name}={value}")
+    # The next parameter that stays takes over a removed `?` or `#`.
+    return _AFTER_REMOVED.sub(lambda one: one[1] if one[2] else "", "".join([*parts, url[at:]]))
+
+
+def _is_secret(name: str, value: str) -> bool:
+    return bool(_SECRET.fullmatch(name) or (name in _SOMETIMES_SECRET and _KEY.fullmatch(value)))
