@@ -53,6 +53,9 @@ if TYPE_CHECKING:
 LOG_TAIL = 40
 """The number of lines from the end of a failed job's log that its error message includes."""
 
+_PASSED_VARIABLES = (CHECK_VARIABLE, "WANDB_MODE", "WANDB_PROJECT")
+"""The environment variables that a job on a cluster gets from the command that launches it."""
+
 
 class Launcher(Protocol):
     """The interface for running a job by name, locally or on a cluster, and returning its manifest."""
@@ -217,12 +220,12 @@ class RayJobsLauncher:
         if state == MISSING:
             storage.publish_bytes(uri, told.encode())
             gpus = spec.resources.gpus if spec.resources.without_workers else None
-            check = {CHECK_VARIABLE: os.environ[CHECK_VARIABLE]} if CHECK_VARIABLE in os.environ else {}
+            passed = {one: os.environ[one] for one in _PASSED_VARIABLES if one in os.environ}
             _submit(
                 client,
                 name,
                 entrypoint=_entrypoint("nextscale.jobs.main", "--job", job, "--spec", uri),
-                runtime_env={"env_vars": {VERSION_VARIABLE: own_version(), **check}},
+                runtime_env={"env_vars": {VERSION_VARIABLE: own_version(), **passed}},
                 entrypoint_num_gpus=gpus or None,
             )
         elif json.loads(storage.read_bytes(uri))["settings"] != json.loads(told)["settings"]:

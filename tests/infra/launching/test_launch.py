@@ -24,6 +24,7 @@ from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec, load_job, spec_type
+from nextscale.infra.launching import launch
 from nextscale.infra.launching.job_server import connect
 from nextscale.infra.launching.launch import InProcessLauncher, RayJobsLauncher, submission_id
 from nextscale.infra.launching.messages import deliver
@@ -206,6 +207,18 @@ def test_a_crash_comes_with_the_end_of_the_jobs_log_and_can_be_run_again(
         .counts.total
         == 200
     )
+
+
+def test_a_job_gets_the_request_for_a_tracker_but_not_the_key(tmp_path, monkeypatch):
+    monkeypatch.setenv("WANDB_MODE", "online")
+    monkeypatch.setenv("WANDB_API_KEY", "0" * 40)
+    variables = {}
+    monkeypatch.setattr(launch.server, "state", lambda *_: launch.MISSING)
+    monkeypatch.setattr(
+        launch, "_submit", lambda *_, runtime_env, **__: variables.update(runtime_env["env_vars"])
+    )
+    RayJobsLauncher("http://127.0.0.1:1")._start(None, SCORE, _spec(tmp_path, "out"), SilentReporter())
+    assert (variables["WANDB_MODE"], "WANDB_API_KEY" in variables) == ("online", False)
 
 
 def test_no_job_server_is_one_line() -> None:

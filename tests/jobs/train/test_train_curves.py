@@ -8,6 +8,7 @@ import shutil
 import threading
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
+from typing import ClassVar
 
 import pytest
 import wandb
@@ -17,9 +18,15 @@ from tensorboard.backend.event_processing.event_accumulator import EventAccumula
 from nextscale.infra.files import storage
 from nextscale.jobs.common.training.reporting import trackers as module
 from nextscale.jobs.common.training.reporting.trackers import FOLDER, curves
+from nextscale.jobs.common.vlm.settings import OpenAiEndpoint
 from nextscale.jobs.train.settings import Lora
 
 LOGGED: list[str] = []
+
+
+@pytest.fixture(autouse=True)
+def _without_error_reports(monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setenv("WANDB_ERROR_REPORTING", "false")
 
 
 def write(output: str, steps: range) -> None:
@@ -84,7 +91,7 @@ def test_who_uses_weights_and_biases_finds_the_curves_there(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, mode: str
 ) -> None:
     write(str(tmp_path), range(1, 3))
-    assert not (tmp_path / "wandb").exists()  # neither a login nor offline
+    assert not (tmp_path / "wandb").exists()  # nobody has asked for it
     monkeypatch.setenv("WANDB_MODE", mode)
     write(str(tmp_path), range(98765, 98768))  # losses that no time or load in the file looks like
     (file,) = (path for path in tmp_path.rglob("*.wandb") if path.is_file())
@@ -128,6 +135,7 @@ WANDB_ANSWER = {
         "bucket": {"id": "2", "name": "run", "project": {"name": "nextscale", "entity": {"name": "me"}}},
         "inserted": True,
     },
+    "createRunFiles": {"runID": "2", "uploadHeaders": [], "files": []},
 }
 
 
@@ -135,9 +143,10 @@ class WandbServer(BaseHTTPRequestHandler):
     """As much of Weights & Biases as a run needs to start."""
 
     is_gone = False
+    requests: ClassVar[list[bytes]] = []
 
     def do_POST(self) -> None:
-        self.rfile.read(int(self.headers["Content-Length"]))
+        self.requests.append(self.rfile.read(int(self.headers["Content-Length"])))
         if not self.is_gone:
             answer = json.dumps({"data": WANDB_ANSWER}).encode()
             self.send_response(200)
@@ -158,6 +167,7 @@ def test_a_training_ends_also_if_weights_and_biases_is_gone(
         threading.Thread(target=server.serve_forever, daemon=True).start()
         monkeypatch.setenv("WANDB_BASE_URL", f"http://127.0.0.1:{server.server_port}")
         monkeypatch.setenv("WANDB_API_KEY", "0" * 40)
+        monkeypatch.setenv("WANDB_MODE", "online")
         monkeypatch.setenv("WANDB_FINISH_TIMEOUT", "")
         monkeypatch.delenv("WANDB_FINISH_TIMEOUT")  # also afterwards
         monkeypatch.setattr(module, "LAST_SECONDS", 1)
@@ -171,3 +181,35 @@ def test_a_training_ends_also_if_weights_and_biases_is_gone(
         server.shutdown()
     assert LOGGED == []
     assert list(tmp_path.rglob("*.wandb"))  # for `wandb sync`
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(
+    ("mode", "has_login", "is_sent"),
+    [(None, True, False), ("disabled", True, False), ("online", True, True), ("online", False, False)],
+)
+def test_a_run_is_created_only_on_request(tmp_path, monkeypatch, mode, has_login, is_sent):
+    monkeypatch.setattr(WandbServer, "requests", [])
+    with ThreadingHTTPServer(("127.0.0.1", 0), WandbServer) as server:
+        threading.Thread(target=server.serve_forever, daemon=True).start()
+        for name, value in {
+            "WANDB_BASE_URL": f"http://127.0.0.1:{server.server_port}",
+            "WANDB_PROJECT": "another",
+            "WANDB_FINISH_TIMEOUT": "1",
+            "WANDB_API_KEY": "0" * 40 if has_login else None,
+            "WANDB_MODE": mode,
+            "NETRC": str(tmp_path / "netrc"),
+        }.items():
+            monkeypatch.setenv(name, value) if value else monkeypatch.delenv(name, raising=False)
+        wandb.teardown()  # it reads the environment once
+        LOGGED.clear()
+        settings = OpenAiEndpoint(kind="openai", base_url="https://jane:hunter2@vlm.test/v1", model="m")
+        with curves(str(tmp_path), LOGGED.append, settings) as add:
+            add(1, {"loss": 1})
+        wandb.teardown()
+        server.shutdown()
+    sent = b"".join(WandbServer.requests)
+    assert (bool(sent), b"upsertBucket" in sent, b"https://vlm.test/v1" in sent) == (is_sent,) * 3
+    assert b"hunter2" not in sent
+    assert ["you are not logged in" in line for line in LOGGED] == [True] * (not has_login)
+    assert shown(tmp_path / FOLDER, "loss") == {1: 1}

@@ -1,9 +1,9 @@
-"""Log a training's metrics and samples to TensorBoard, and to Weights & Biases if the user is logged in."""
+"""Log a training's metrics and samples to TensorBoard, and to Weights & Biases if WANDB_MODE asks for it."""
 
 from __future__ import annotations
 
-import importlib.util
 import io
+import json
 import os
 import secrets
 import time
@@ -19,7 +19,9 @@ from tensorboardX.event_file_writer import EventsWriter
 from tensorboardX.proto.event_pb2 import Event, SessionLog
 from tensorboardX.proto.summary_pb2 import Summary
 
+from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
+from nextscale.infra.system.url_secrets import remove_url_secrets
 
 FOLDER = "tensorboard"
 """The subfolder of a training's output that holds its TensorBoard event files.
@@ -148,22 +150,23 @@ class WeightsAndBiases:
 
     @staticmethod
     def is_used() -> bool:
-        """Return whether `wandb` is installed and either the user is logged in or WANDB_MODE is `offline`."""
-        if importlib.util.find_spec("wandb") is None:
-            return False
-        # By default, wandb waits for hours if the network is down. Unsent data stays on the disk.
-        os.environ.setdefault("WANDB_FINISH_TIMEOUT", str(LAST_SECONDS))
-        import wandb
-
-        return _is_offline() or bool(wandb.login(prompt=False))
+        """Return whether WANDB_MODE asks for a run. A login does not, as it may be another project's."""
+        return os.environ.get("WANDB_MODE", "") not in ("", "disabled")
 
     def __init__(self, output: str, settings: BaseModel | None = None) -> None:
+        # By default, wandb waits for hours if the network is down. Unsent data stays on the disk.
+        os.environ.setdefault("WANDB_FINISH_TIMEOUT", str(LAST_SECONDS))
+        if _is_offline():
+            os.environ.setdefault("WANDB_ERROR_REPORTING", "false")  # wandb sends these reports even offline.
         import wandb
 
+        if not _is_offline() and not wandb.login(prompt=False):
+            raise UserError("you are not logged in", "WANDB_MODE", "Run `wandb login`, or set WANDB_API_KEY")
+        config = settings.model_dump_json(exclude={"previews"}) if settings else "null"
         self._run = wandb.init(
             project=os.environ.get("WANDB_PROJECT", "nextscale"),
             name="/".join(output.split("/")[-2:]),
-            config=settings.model_dump(mode="json", exclude={"previews"}) if settings else None,
+            config=json.loads(remove_url_secrets(config)),
             id=_run_id(output),
             resume="allow",
             mode="offline" if _is_offline() else None,
