@@ -42,8 +42,10 @@ def export_dataset(
 
     By default, these are the captioned images after your corrections, unless they were forgotten or deleted
     from the source. Each image has the columns `text`, `source`, `topic`, `width`, `height`, `license`,
-    `author` and `origin`. Hugging Face's `datasets` can load every format. If the recipe sets
-    `curation.redact`, the images' EXIF data is removed.
+    `author` and `origin`. Hugging Face's `datasets` can load every format.
+
+    Images lose their private metadata, such as the GPS position. URLs lose their passwords and tokens, and
+    e-mail addresses in texts are redacted. Credits stay, and your source files are not changed.
 
     All other families need `--format parquet`. For example, an edit has the columns `input_images`,
     `instruction` and `output_image`, and a dialogue has `messages` and `images`.

@@ -167,4 +167,23 @@ def _card(records: Records) -> str:
     ]
     card = make_card(settings, records.folders).model_copy(update={"licences": licences})
     spec = SPECS[records.family]
-    return render_dataset_readme(card, records.left_out, spec.noun, spec.hub_task)
+    privacy = _describe_privacy(records, settings.redaction)
+    return render_dataset_readme(card, records.left_out, spec.noun, spec.hub_task, privacy)
+
+
+def _describe_privacy(records: Records, redaction: str | None) -> str:
+    """Write the card's paragraph on removed private data. `redaction` describes `curation.redact`."""
+    if redaction is None and records.cleaner.redacts_addresses:
+        redaction = (
+            f"Placeholders replace the e-mail addresses in texts ({records.cleaner.addresses:,}), "
+            "except in credits. Phone numbers and text in images are not redacted."
+        )
+    kept = (
+        "orientation, colour profile and credits"
+        if records.keeps_credits
+        else "orientation and colour profile"
+    )
+    return (
+        f"{redaction or 'E-mail addresses and phone numbers are not redacted.'} "
+        f"URLs have lost their passwords, signatures and tokens. Image files keep only their {kept}."
+    )

@@ -23,11 +23,11 @@ from nextscale.jobs.common.media.portable import make_portable
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.behaviour import Row, load_behaviour
 from nextscale.jobs.curate.corrections.settings import captioned_folders
-from nextscale.jobs.curate.redaction.apply import redact
 from nextscale.jobs.curate.scores.licence_settings import COLUMN, UNKNOWN
 from nextscale.jobs.curate.scores.licences import Unlicensed, join_licences, values_of
 from nextscale.pipelines.datasets.choices import Images
 from nextscale.pipelines.datasets.originals import CroppedImages
+from nextscale.pipelines.datasets.private_texts import TextCleaner
 
 _AUTHOR = (
     "author",
@@ -107,6 +107,16 @@ class Records:
         return captioned_folders(self.folders)
 
     @property
+    def keeps_credits(self) -> bool:
+        """Whether image files keep their artist and copyright notice. `curation.redact` removes these too."""
+        return self.recipe.curation.redact is None
+
+    @cached_property
+    def cleaner(self) -> TextCleaner:
+        """The filter that every exported text passes through."""
+        return TextCleaner(self.recipe.curation.redact)
+
+    @property
     def summary(self) -> str:
         """One line with the number of exported documents, and everything that was left out or changed."""
         written = self.licences.total()
@@ -115,6 +125,10 @@ class Records:
         notes += [f"{self.cropped:,} cropped as for training (originals can be exported)"] * bool(
             self.cropped
         )
+        if addresses := self.cleaner.addresses:
+            notes.append(f"{addresses:,} e-mail address{'es' * (addresses != 1)} redacted")
+        if texts := self.cleaner.texts_with_secrets:
+            notes.append(f"passwords or tokens removed from the URLs in {texts:,} text{'s' * (texts != 1)}")
         return "; ".join([f"{written:,} {SPECS[self.family].noun}{'s' * (written != 1)}", *notes])
 
     def iter_splits(self) -> Iterator[str]:
@@ -138,7 +152,7 @@ class Records:
         wanted = self._common_format() if one_format else None
         for document, media, credit in self._read_documents(split):
             (image,) = (one for one in document.segments if isinstance(one, ImageSegment))
-            columns = load_behaviour(self.family).build_export_row(document, [{}])
+            columns = self.cleaner.clean_row(load_behaviour(self.family).build_export_row(document, [{}]))
             del columns["image"]
             suffix, data = self._convert(image, media, wanted)
             yield ExportedImage(format_id(document.sample_id), suffix, data, columns | credit)
@@ -160,7 +174,7 @@ class Records:
             texts = sum(len(one.text) for one in document.segments if isinstance(one, TextSegment))
             size = (0 if is_one_image else texts) + sum(len(data) for _, data in files)
             labels = {name: document.metadata.get(name) or "" for name in behaviour.export_columns}
-            yield labels | behaviour.build_export_row(document, images) | credit, size
+            yield self.cleaner.clean_row(labels | behaviour.build_export_row(document, images)) | credit, size
 
     def _read_documents(self, split: str) -> Iterator[tuple[Document, Media, Row]]:
         """Yield each document of a split that is exported, with its images and its credit columns."""
@@ -255,7 +269,7 @@ class Records:
 
     def _convert(self, image: ImageSegment, media: Media, wanted: str | None = None) -> tuple[str, bytes]:
         """Return the extension and the bytes of an image's exported file."""
-        suffix, data = make_portable(media[image.member], self.recipe.curation.redact is not None, wanted)
+        suffix, data = make_portable(media[image.member], wanted, keep_credits=self.keeps_credits)
         self.converted += not image.member.endswith(suffix)
         return suffix, data
 
@@ -275,7 +289,7 @@ class Records:
             ", ".join(dict.fromkeys(filter(None, (_text(one, keys) for one in metadata))))
             for keys in (_AUTHOR, _ORIGIN)
         )
-        return {"license": licence, "author": redact(author, self.recipe.curation.redact), "origin": origin}
+        return self.cleaner.clean_credits(licence, author, origin)
 
     @cached_property
     def _licensors(self) -> dict[str, Unlicensed]:

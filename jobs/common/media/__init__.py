@@ -4,5 +4,6 @@ Read `images.py` first: it turns untrusted bytes into an upright sRGB image, wit
 and `colours.py`. `videos.py` does the same for video frames, with `hdr.py`. `portable.py` and `encoding.py`
 write images as bytes, `tensors.py` converts images to tensors, and `words.py` splits and matches text. An
 image is *upright* once the rotation in its metadata has been applied to its pixels. A *profile* is an ICC
-colour profile. `leftovers.py` checks that a file has no private metadata left.
+colour profile. `stripping.py` removes a file's private metadata, `leftovers.py` checks that none is left,
+and `credits.py` reads the artist and the copyright notice, which stay.
 """

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import struct
 import zlib
+from collections.abc import Iterator
 from typing import Literal, NamedTuple
 
 from nextscale.jobs.common.media.colours import SRGB_CURVE, SRGB_PRIMARIES, display_profile
@@ -77,6 +78,19 @@ def take_apart(data: bytes) -> Parts:
         # decoders ignore it.
         return Parts(data.replace(b"Exif", b"none", 1))
     return Parts(data)
+
+
+def iter_png_chunks(data: bytes) -> Iterator[tuple[bytes, bytes]]:
+    """Yield the name and the content of each intact chunk of a PNG, except for the chunks with pixel data."""
+    start, name = len(PNG_MAGIC), b""
+    while start < len(data) and name != b"IEND":
+        name, end = data[start + 4 : start + 8], start + 8 + int.from_bytes(data[start : start + 4], "big")
+        if (
+            name not in _PNG_PIXELS
+            and zlib.crc32(data[start + 4 : end]).to_bytes(4, "big") == data[end : end + 4]
+        ):
+            yield name, data[start + 8 : end]
+        start = end + 4
 
 
 def _cicp_profile(primaries: int, transfer: int) -> bytes:

@@ -12,7 +12,7 @@ import zlib
 from nextscale.jobs.common.media.containers import PNG_MAGIC
 
 _JPEG_SCAN = 0xDA
-_JPEG_CODING = frozenset((*range(0xC0, 0xC8), *range(0xC9, 0xD0), _JPEG_SCAN, 0xDB, 0xDC, 0xDD))
+JPEG_CODING = frozenset((*range(0xC0, 0xC8), *range(0xC9, 0xD0), _JPEG_SCAN, 0xDB, 0xDC, 0xDD))
 """The markers of the JPEG segments that hold frame headers, coding tables and scan headers."""
 
 _JPEG_APPLICATION = {
@@ -54,7 +54,7 @@ def _is_bare_jpeg(data: bytes) -> bool:
             return start == len(data)
         at = start + int.from_bytes(data[start : start + 2], "big")
         allowed = _JPEG_APPLICATION.get(marker)
-        if marker not in _JPEG_CODING and not (allowed and re.fullmatch(allowed, data[start + 2 : at], re.S)):
+        if marker not in JPEG_CODING and not (allowed and re.fullmatch(allowed, data[start + 2 : at], re.S)):
             return False
         if marker == _JPEG_SCAN:
             at = end.start() if (end := _END_OF_SCAN.search(data, at)) else len(data)

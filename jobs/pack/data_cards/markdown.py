@@ -20,13 +20,16 @@ def as_markdown(card: DataCard) -> str:
     return "\n\n".join([*blocks, *(block for section in sections for block in section(card))]) + "\n"
 
 
-def render_dataset_readme(card: DataCard, left_out: Mapping[str, int], noun: str, task: str) -> str:
+def render_dataset_readme(
+    card: DataCard, left_out: Mapping[str, int], noun: str, task: str, privacy: str
+) -> str:
     """Render the README of an exported dataset.
 
     Args:
         left_out: the number of omitted documents, by reason.
         noun: the word for one document, such as "edit".
         task: the dataset's task category on the Hugging Face Hub.
+        privacy: the paragraph that says which private data the export has removed.
     """
     blocks = [
         f"---\ntask_categories:\n- {task}\n---",
@@ -36,7 +39,7 @@ def render_dataset_readme(card: DataCard, left_out: Mapping[str, int], noun: str
         *(f"Curated {noun}s that are left out as {why}: {number:,}." for why, number in left_out.items()),
         *_sources(card),
         *_licences(card),
-        *_protection(card),
+        *_protection(card, privacy),
         *_filters(card),
     ]
     return "\n\n".join(blocks) + "\n"
@@ -96,9 +99,9 @@ def _licences(card: DataCard) -> Iterator[str]:
     yield _table(("family", "source", "licence", "documents"), rows)
 
 
-def _protection(card: DataCard) -> Iterator[str]:
+def _protection(card: DataCard, privacy: str = "") -> Iterator[str]:
     yield "## Personal data and benchmarks"
-    yield card.recipe.redaction or "E-mail addresses and phone numbers are not redacted."
+    yield privacy or card.recipe.redaction or "E-mail addresses and phone numbers are not redacted."
     if not any(card.recipe.benchmarks.values()):
         yield "No source is decontaminated against a benchmark."
         return

@@ -6,6 +6,7 @@ from heic_files import heic
 from PIL import Image
 
 from nextscale.jobs.common.media.images import DecodeError, decode, decode_reduced, picture_format
+from nextscale.jobs.common.media.portable import make_portable
 
 IMAGE = Image.frombytes("RGB", (4, 3), random.Random(0).randbytes(36)).resize((120, 90), Image.BICUBIC)
 
@@ -25,6 +26,12 @@ def test_a_grid_is_assembled_and_turned_once(turns):
     image, *size = decode_reduced(data, 256)
     assert (tuple(size), picture_format(data)) == (upright.size, "heic")
     assert distance(image, upright) < 4 < distance(image.rotate(180), upright)
+
+
+def test_an_export_is_an_upright_jpeg_without_exif():
+    suffix, exported = make_portable(heic(IMAGE, 1))
+    assert (suffix, b"Exif" in exported) == ("jpg", False)
+    assert distance(decode(exported), IMAGE.rotate(90, expand=True)) < 4
 
 
 @pytest.mark.parametrize(("turns", "orientation"), [(0, 6), (1, 1), (1, 3)])

@@ -142,10 +142,10 @@ def test_a_private_file_shows_the_same_and_tells_nothing(kind, is_plain):
         photo().crop((0, 0, 64, 48)), kind, **told, **more, **({"icc_profile": profile} if profile else {})
     )
     data += secret.encode() * (kind != "AVIF")
-    suffix, bare = make_portable(data, private=True)
+    suffix, bare = make_portable(data, keep_credits=False)
     assert secret.encode() in data
     assert secret.encode() not in bare
-    assert set(Image.open(io.BytesIO(bare)).getexif()) <= {274}
+    layout = {256, 257, 258, 259, 262, 273, 277, 278, 279, 284, 34675} if suffix == "tif" else set()
+    assert set(Image.open(io.BytesIO(bare)).getexif()) <= {274, *layout}
     error = np.abs(np.asarray(decode(bare), int) - np.asarray(decode(data))).mean()
-    assert error == 0 if suffix == "png" or kind in ("JPEG", "MPO") else error < 2
-    assert (make_portable(data)[1] == data) is (kind != "AVIF")
+    assert error < 2 if kind == "AVIF" else error == 0
