@@ -139,7 +139,8 @@ def test_a_disk_that_is_missing_inside_the_source_is_not_taken_for_deleted_photo
     if not is_link:
         inside.mkdir()
     done = call(home, "run", *CAPTIONED)
-    assert ("photos/more: the link to a folder of the source is broken" in done.stderr) == is_link
+    assert done.returncode == 1
+    assert f"photos/more: {'the link to a' if is_link else 'this'} folder of the source" in done.stderr
     succeed(home, *EVERY_OPTION)
     assert list_held(home) == list(range(8))
 
@@ -147,6 +148,16 @@ def test_a_disk_that_is_missing_inside_the_source_is_not_taken_for_deleted_photo
     update(home)
     succeed(home, *EVERY_OPTION)
     assert list_held(home) == list(range(6))
+
+
+def test_forgetting_the_only_photo_of_a_folder_does_not_stop_the_next_run(home):
+    (inside := home.parent / "photos/more").mkdir()
+    for path in home.parent.glob("photos/07.*"):
+        path.rename(inside / path.name)
+    update(home)
+    succeed(home, "forget", "more/07.jpg", "--purge", "--yes")
+    update(home)
+    assert list_held(home) == list(range(7))
 
 
 def test_clean_keeps_a_models_lineage_when_an_input_was_built_again(trained):

@@ -20,6 +20,7 @@ from __future__ import annotations
 
 import json
 import logging
+import os
 from collections.abc import Callable, Container, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property, lru_cache
@@ -27,7 +28,6 @@ from functools import cached_property, lru_cache
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import BASE_FAMILY, SOURCE_SPECS
 from nextscale.infra.files import storage
-from nextscale.infra.files.walk import BROKEN_LINK
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.document import Family
 from nextscale.infra.outputs.formats import require_format, require_json_format
@@ -39,7 +39,8 @@ from nextscale.jobs.ingest.sources import is_text
 from nextscale.jobs.ingest.sources.listings.changed_files import is_missing_file
 from nextscale.jobs.ingest.sources.listings.stamps import read_stamped_files, revise_versions
 from nextscale.jobs.ingest.sources.listings.unchanged import Contents, Folder, is_unchanged
-from nextscale.jobs.ingest.sources.places import Root, place_of
+from nextscale.jobs.ingest.sources.listings.unmounted import list_unmounted
+from nextscale.jobs.ingest.sources.places import Root, roots
 from nextscale.jobs.ingest.sources.read import reader_of
 from nextscale.jobs.ingest.sources.selection.home_selection import HomeSelection, read_selection
 from nextscale.jobs.ingest.sources.settings import Listed, Mix, OneSource, Source
@@ -51,6 +52,7 @@ from nextscale.jobs.ingest.sources.survey.inventory import (
     publish_inventory,
     read_entries,
     read_summaries,
+    read_used_folders,
 )
 from nextscale.jobs.ingest.sources.survey.scan import Scan, scan, tree_of
 from nextscale.jobs.ingest.sources.survey.setting import Setting
@@ -69,6 +71,9 @@ CORRECTS = "corrects"
 
 _ATTEMPTS = 5
 """The maximum number of attempts to list a source whose files vanish before the reader opens them."""
+
+_SHOWN_FOLDERS = 5
+"""The number of further unmounted folders that an error names after the first."""
 
 _LOG = logging.getLogger(__name__)
 
@@ -219,7 +224,7 @@ def discover(
 
     Raises:
         NoDataYetError: a source is empty, and the home has never listed it.
-        UserError: a source has nothing to read, or cannot be reached.
+        UserError: a source has nothing to read or cannot be reached, or one of its folders looks unmounted.
     """
     found: dict[Family, list[str]] = {}
     listed: dict[str, _ListedSource] = {}
@@ -294,15 +299,42 @@ def _list_unless_empty(recipe: Recipe, home: str, family: Family) -> _ListedSour
 def _require_mounted_folders(
     recipe: Recipe, home: str, family: Family, entries: Sequence[InventoryEntry]
 ) -> None:
-    """Raise a `UserError` if a link is broken that led to a folder of records at the last discovery."""
-    if not (links := tuple(f"{one.name}/" for one in entries if one.reason == BROKEN_LINK)):
+    """Raise a `UserError` if a folder that had data at the last discovery is now empty or a broken link.
+
+    Only the folders that are missing from the new inventory, `entries`, are looked up on the disk.
+    """
+    source = recipe.sources.given()[family]
+    if not entries:
         return
-    shards = (shard for folder in raw_outputs(recipe, home, family).values() for shard in read_shards(folder))
-    if lost := next((file.uri for one in shards for file in one.files if file.uri.startswith(links)), None):
-        link = next(one for one in links if lost.startswith(one)).rstrip("/")
+    lost = _read_used_folders(recipe, home, family) - {one.name.rpartition("/")[0] for one in entries}
+    # The folder of a whole source or part has been listed just now, so its reader has judged it.
+    tops = {root.part for root in roots(source)}
+    if not (unmounted := list_unmounted(source, lost - tops)):
+        return
+    first, *others = unmounted
+    if os.path.exists(first):
+        what = "this folder of the source has lost all its files, as if a disk were not mounted"
+        fix = "Mount the disk. If the files are gone for good, delete the empty folder"
+    else:
+        what = "the link to a folder of the source is broken"
         fix = "Mount its target. If the files are gone for good, delete the link"
-        where = place_of(recipe.sources.given()[family], link)
-        raise UserError("the link to a folder of the source is broken", where, fix)
+    if others:
+        more = f" and {len(others) - _SHOWN_FOLDERS:,} more" if len(others) > _SHOWN_FOLDERS else ""
+        fix += f". These have lost their files too: {', '.join(others[:_SHOWN_FOLDERS])}{more}"
+    raise UserError(what, first, fix)
+
+
+def _read_used_folders(recipe: Recipe, home: str, family: Family) -> set[str]:
+    """Return the names of the folders in which the last discovery of a family's source used a file."""
+    uri = _inventory_uri(home, family, recipe.sources.given()[family])
+    if folders := read_used_folders(uri):
+        return folders
+    if listings := raw_outputs(recipe, home, family).values():  # The inventory is missing or damaged.
+        files = (file for one in listings for shard in read_shards(one) for file in shard.files)
+        return {file.uri.rpartition("/")[0] for file in files}
+    # A source whose settings have changed has no inventory yet, so the family's latest one stands in for it.
+    others = [one.uri for one in storage.list_files(uri.rpartition("/")[0]) if one.uri.endswith(".parquet")]
+    return read_used_folders(max(others, key=storage.modified)) if others else set()
 
 
 def _has_no_files(source: Source) -> bool:

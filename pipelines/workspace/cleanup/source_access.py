@@ -10,7 +10,6 @@ A source counts as *unreadable* in these cases:
 
 from __future__ import annotations
 
-import os
 import shlex
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
@@ -27,8 +26,9 @@ from nextscale.infra.outputs.document import Family
 from nextscale.infra.system.terminal_text import printable
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.ingest.sources.discover import list_drops, raw_outputs
-from nextscale.jobs.ingest.sources.places import place_of, roots
-from nextscale.jobs.ingest.sources.settings import Listed, Mix, PluginSource, Source, fetch_of
+from nextscale.jobs.ingest.sources.listings.unmounted import list_unmounted
+from nextscale.jobs.ingest.sources.places import roots
+from nextscale.jobs.ingest.sources.settings import Listed, Mix, PluginSource, fetch_of
 from nextscale.jobs.ingest.sources.shards import Shard, read_shards
 from nextscale.pipelines.workspace.home import Workspace
 
@@ -133,8 +133,8 @@ class SourceAccess:
         by_listing = {one: _read_listing(one) - now for one in latest | self._listings[key]}
         gone = set[_File]().union(*by_listing.values())
         missing = {name for name, *_ in gone}.difference(name for name, *_ in now)
-        if stand_in := _find_unmounted(source, missing):
-            return f"{stand_in} has lost all of its files, as if a disk were not mounted"
+        if unmounted := list_unmounted(source, (name.partition("#")[0] for name in missing)):
+            return f"{unmounted[0]} has lost all of its files, as if a disk were not mounted"
         if changed := set[_File]().union(*(by_listing[one] for one in latest)) if is_curated else gone:
             return f"{min(changed)[0]} has gone or changed, and no run has curated the source since"
         return None
@@ -161,17 +161,3 @@ def _list_files(shards: Iterable[Shard]) -> set[_File]:
 
 def _read_listing(folder: str) -> set[_File]:
     return _list_files(read_shards(folder)) if storage.is_there(folder) else set()
-
-
-def _find_unmounted(source: Source, missing: Iterable[str]) -> str | None:
-    """Return a broken link or an empty folder that stands where one of some local files was, or else None."""
-    seen = set[str]()
-    for path in sorted(place_of(source, name.partition("#")[0]) for name in missing):
-        while path.startswith("/") and path not in seen:
-            seen.add(path)
-            if os.path.lexists(path):
-                if not os.path.exists(path) or (os.path.isdir(path) and not os.listdir(path)):
-                    return path
-                break
-            path = os.path.dirname(path)
-    return None

@@ -12,6 +12,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import Literal, NamedTuple
 
 import pyarrow as pa
+import pyarrow.compute as pc
 import pyarrow.parquet as pq
 from pydantic import BaseModel, TypeAdapter
 
@@ -143,6 +144,23 @@ def read_entries(uri: str) -> list[InventoryEntry]:
     except UNREADABLE as error:
         why_damaged(error, "")
         return []
+
+
+def read_used_folders(uri: str) -> set[str]:
+    """Return the names of the folders that directly hold a stored inventory's read files and companions.
+
+    The name of the source's own folder is empty. A missing or damaged inventory has no folders.
+    """
+    try:
+        if not _metadata(uri):
+            return set()
+        table = read_table(uri, ["name", "use"])
+    except UNREADABLE as error:
+        why_damaged(error, "")
+        return set()
+    names = table["name"].filter(pc.not_equal(table["use"], "ignored"))
+    folders = pc.replace_substring_regex(names, r"/?[^/]*$", "", max_replacements=1)
+    return set(pc.unique(folders).to_pylist())
 
 
 def _metadata(uri: str) -> dict[bytes, bytes]:
