@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import io
 import re
 import sys
 import tempfile
@@ -10,6 +11,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from enum import StrEnum
+from os.path import lexists
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
@@ -19,7 +21,12 @@ from nextscale.infra.notices import Notice, warn
 from nextscale.jobs.generate.options import Options, checked
 from nextscale.pipelines.cli.arguments import generate_options as flags
 from nextscale.pipelines.cli.arguments.options import HomeOption, ModelOption, StageOption
-from nextscale.pipelines.cli.arguments.output_file import NothingWritten, require_writable
+from nextscale.pipelines.cli.arguments.output_file import (
+    NothingWritten,
+    iter_numbered,
+    require_writable,
+    write_new_files,
+)
 
 if TYPE_CHECKING:
     from PIL import Image
@@ -39,6 +46,8 @@ class Mode(StrEnum):
 
 
 _ONE_IMAGE = (Mode.picture, Mode.think)
+
+_DEFAULT_STEM = "out"
 
 
 @flags.with_sampling_flags
@@ -95,6 +104,7 @@ def generate(
     options = Options(n=samples, seed=seed, aspect=aspect, level=level, negative_prompt=negative_prompt)
     options |= Options(show_scales=show_scales, refine=refine, max_text=max_text, max_images=max_images)
     options |= Options(prompt_kind=prompt_kind) | cast(Options, sampling)
+    replaces = out is not None
     texts, out = read_prompts(prompts or [], prompt_file, needed=not images), _output(out, mode)
     is_folder = mode in _ONE_IMAGE and _is_folder(out)
     try:
@@ -102,7 +112,10 @@ def generate(
             # Validate the inputs before the model, which may take minutes to load.
             call = _Call(texts, read_images(images or []), mask, mode, checked(options, mode is Mode.text))
             loaded = nextscale.load(model, home=home, stage=stage, step=step, device=device, dtype=dtype)
-            (call.into_folder if is_folder else call.into_file)(loaded, out)
+            if is_folder:
+                call.into_folder(loaded, out)
+            else:
+                call.into_file(loaded, out, replaces=replaces)
     except KeyboardInterrupt as interrupt:
         if is_folder:
             raise
@@ -129,7 +142,7 @@ class _Call:
             model.generate_to_folder(self.prompts, out, self.images, mask=self.mask, think=think, **options)
         print(out)
 
-    def into_file(self, model: nextscale.Model, out: Path) -> None:
+    def into_file(self, model: nextscale.Model, out: Path, *, replaces: bool) -> None:
         from nextscale.pipelines.api.views import make_view
 
         name, different = f"generate {model.trained.name}", list(dict.fromkeys(self.prompts))
@@ -140,7 +153,7 @@ class _Call:
         # A repeated prompt is generated once, and its row is repeated in the grid.
         rows = dict(zip(different, made.written, strict=True))
         written = [rows[prompt] for prompt in self.prompts]
-        _write(replace(made, prompts=self.prompts, written=written), self.mode, out)
+        _write(replace(made, prompts=self.prompts, written=written), self.mode, out, replaces)
 
 
 def _mode(text: bool, think: bool, interleaved: bool) -> Mode:
@@ -152,14 +165,14 @@ def _mode(text: bool, think: bool, interleaved: bool) -> Mode:
 
 
 def _output(out: Path | None, mode: Mode) -> Path:
-    """Return the output path, by default `out.png` or `out.md`.
+    """Return the output path, by default the first free one of `out.png`, `out-2.png` and so on.
 
     A file is checked for writability now, so that no generated result is lost later.
     """
     if out and mode is Mode.text:
         print("warning: --text prints its result, and writes nothing to --out", file=sys.stderr)
     suffix = ".md" if mode is Mode.interleaved else ".png"
-    out = out or Path(f"out{suffix}")
+    out = out or next(path for path in iter_numbered(Path(f"{_DEFAULT_STEM}{suffix}")) if not lexists(path))
     if re.match(r"[a-z0-9]+:/", str(out)):
         raise UserError("only a local path can be written", "--out", "Copy the files to the store afterwards")
     if mode is Mode.interleaved or (mode is not Mode.text and not _is_folder(out)):
@@ -179,16 +192,17 @@ def _save_warning_images(out: Path | None) -> Iterator[None]:
     """Within the block, save the image that is attached to a warning, and add its path to the message.
 
     The image shows an input next to the tokenizer's poor reconstruction of it. It is saved beside `out`, or
-    in a temporary folder if `out` is None.
+    in a temporary folder if `out` is None. It replaces no file.
     """
     show = warnings.showwarning
 
     def with_picture(message: Warning | str, *more: Any) -> None:
         if picture := getattr(message, "picture", None):
             beside = out.absolute() if out else Path(tempfile.mkdtemp(), "image")
-            path = beside.with_name(f"{beside.stem}-reconstruction.png")
-            with suppress(OSError):  # The warning must be shown even if its image cannot be saved.
-                picture.save(path)
+            wanted, data = beside.with_name(f"{beside.stem}-reconstruction.png"), io.BytesIO()
+            picture.save(data, "PNG")
+            with suppress(OSError, UserError):  # The warning must be shown even if its image cannot be saved.
+                path = write_new_files(wanted, lambda path: {path.name: data.getvalue()})
                 message = Notice(f"{message}. Your image and what the model sees of it: {path}")
         show(message, *more)
 
@@ -250,8 +264,12 @@ def watch_writing(view: View, name: str, mode: Mode, refine: bool = False) -> Pr
     return lambda done, most, unit: reports[unit].progress(done, most, unit)
 
 
-def _write(generation: Generation, mode: Mode, out: Path) -> None:
-    """Print the generated text, write the image or Markdown files, and print the main file's path."""
+def _write(generation: Generation, mode: Mode, out: Path, replaces: bool) -> None:
+    """Print the generated text, write the image or Markdown files, and print the main file's path.
+
+    Args:
+        replaces: whether the user has named `out`. If not, the files get default names that are still free.
+    """
     from nextscale.infra.files.storage import publish_bytes
     from nextscale.jobs.generate.output_files import markdown_files, sheet_png, texts
 
@@ -261,9 +279,15 @@ def _write(generation: Generation, mode: Mode, out: Path) -> None:
                 print(" ".join(texts(written)))
     if mode is Mode.text:
         return
-    if mode is Mode.interleaved:
-        for name, content in markdown_files(generation, out.stem).items():
+
+    def render(path: Path) -> dict[str, bytes]:
+        if mode is Mode.interleaved:
+            return markdown_files(generation, path.stem)
+        return {path.name: sheet_png(generation)}
+
+    if replaces:
+        for name, content in render(out).items():
             publish_bytes(str(out.with_name(name)), content)
     else:
-        publish_bytes(str(out), sheet_png(generation))
+        out = write_new_files(out.with_stem(_DEFAULT_STEM), render)
     print(out)

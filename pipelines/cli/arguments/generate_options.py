@@ -28,7 +28,8 @@ Out = Annotated[
         "-o",
         help="Output path. A PNG file gets one row of images per prompt. A folder gets one file per image "
         "and a metadata.jsonl, and is resumed if you run the command again. "
-        "Default: out.png, or out.md with --interleaved.",
+        "Default: out.png, or out.md with --interleaved. If that file exists, the default is out-2.png, "
+        "out-3.png and so on.",
     ),
 ]
 PromptFile = Annotated[

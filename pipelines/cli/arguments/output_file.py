@@ -1,11 +1,15 @@
-"""Check that a command can write its output before it starts, so that no work is lost at the end."""
+"""Check that a command can write its output before it starts, and write files without replacing any."""
 
 from __future__ import annotations
 
+import os
 import tempfile
+from collections.abc import Callable, Iterator, Mapping
+from itertools import count
 from pathlib import Path
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 
 UNFINISHED = ".unfinished"
 """The name of the staging folder inside a new output folder. It remains only after an interruption."""
@@ -46,6 +50,49 @@ def require_new_folder(out: Path) -> None:
         raise UserError("already exists", str(out), "Choose another --out")
     beginning = next(path for path in out.absolute().parents if path.exists())
     _probe_write_access(beginning / out.name, "--out")
+
+
+def iter_numbered(path: Path) -> Iterator[Path]:
+    """Yield a path and then its numbered forms without end: `out.png`, `out-2.png`, `out-3.png` and so on."""
+    yield path
+    yield from (path.with_stem(f"{path.stem}-{number}") for number in count(2))
+
+
+def write_new_files(wanted: Path, render: Callable[[Path], Mapping[str, bytes]]) -> Path:
+    """Write a file and its companions without replacing any file, and return the main file's path.
+
+    Args:
+        wanted: the main file's path. It gets a number if its name or a companion's name is taken.
+        render: a function that takes the main file's path, and returns the content of each file by name.
+
+    Raises:
+        UserError: a file cannot be written.
+    """
+    free = (path for path in iter_numbered(wanted) if not os.path.lexists(path))
+    while True:
+        path = next(free)
+        if _create_all({path.with_name(name): content for name, content in render(path).items()}):
+            return path
+
+
+def _create_all(files: Mapping[Path, bytes]) -> bool:
+    """Write all files or none of them, and return False if any of them exists already."""
+    created: list[Path] = []
+    try:
+        for path in files:
+            path.touch(exist_ok=False)  # This reserves the name against a command that runs at the same time.
+            created.append(path)
+        for path, content in files.items():
+            storage.publish_bytes(str(path), content)
+        created.clear()
+    except FileExistsError:
+        return False
+    except OSError as error:
+        raise UserError(f"cannot be written ({error.strerror})", str(path), "Choose another --out") from error
+    finally:
+        for path in created:
+            path.unlink(missing_ok=True)
+    return True
 
 
 def _probe_write_access(out: Path, option: str) -> None:

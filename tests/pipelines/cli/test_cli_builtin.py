@@ -113,3 +113,12 @@ def test_it_tells_a_story(in_process: Run, tmp_path: Path) -> None:
     assert re.search(
         r"out-1.png\)\s+The red circle moves .*\s+!\[image\]\(out-2.png", (tmp_path / "out.md").read_text()
     )
+
+
+def test_only_a_file_that_is_named_with_out_is_replaced(in_process: Run, tmp_path: Path) -> None:
+    assert in_process("generate", "a red circle").stdout == "out.png\n"
+    first = (tmp_path / "out.png").read_bytes()
+    assert in_process("generate", "Make it blue.", "--image", "out.png").stdout == "out-2.png\n"
+    assert (tmp_path / "out.png").read_bytes() == first
+    assert in_process("generate", "a blue star", "-o", "out.png").stdout == "out.png\n"
+    assert (tmp_path / "out.png").read_bytes() != first
