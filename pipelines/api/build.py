@@ -56,7 +56,7 @@ from nextscale.pipelines.workspace.disk_forecast import check_space_for_run
 from nextscale.pipelines.workspace.home import Workspace, resume
 from nextscale.pipelines.workspace.models.current import follow_recipe, hold_current_model
 from nextscale.pipelines.workspace.models.resolve import stored_models
-from nextscale.pipelines.workspace.recipes.variants import Run, runs_of
+from nextscale.pipelines.workspace.recipes.variants import Run, differences, runs_of
 
 Adoption = Literal["at_start", "on_success", "never"]
 
@@ -176,16 +176,20 @@ def build_experiment(
 ) -> RunResult:
     """Build like `build`, but leave the home's recipe as it is. With `adopts`, a success replaces it.
 
+    The adopted recipe's model becomes current, unless the build has changed no setting and trained nothing.
+
     Raises:
         UserError: `require_experiment_base` refuses the experiment, or the run failed.
     """
     require_experiment_base(workspace, "--adopt" if adopts else "--experiment")
-    hold_current_model(stored_models(resume(workspace.home)))
+    hold_current_model(stored_models(before := resume(workspace.home)))
     try:
         made = build(workspace, select, rebuild, label, "on_success" if adopts else "never", data)
         if adopts:
             workspace.keep_recipe()
-            follow_recipe(stored_models(workspace))
+            has_trained = any(one.asset.startswith("training/") and not one.reused for one in made.outputs)
+            if has_trained or differences(before.recipe, workspace.recipe):
+                follow_recipe(stored_models(workspace))
         return replace(made, is_experiment=not adopts)
     finally:
         record_finished_outputs(resume(workspace.home), workspace.recipe)
