@@ -51,8 +51,11 @@ routes = APIRouter()
 
 
 @routes.get("/data")
-def last_stage(site: Here, family: str = "") -> Response:
-    """Redirect to the gallery of a family's dataset or, until that is built, of its latest records."""
+def last_stage(request: Request, site: Here, family: str = "") -> Response:
+    """Redirect to the gallery of a family's dataset or, until that is built, of its latest records.
+
+    The other parameters of the address are passed on, because they are the gallery's filters.
+    """
     home = site.home.look()
     # A recipe may have a `t2i` source although it trains only on other data.
     trained = {one.family for stage in home.project.recipe.stages.values() for one in stage.portions.values()}
@@ -60,7 +63,8 @@ def last_stage(site: Here, family: str = "") -> Response:
     if family not in home.opening_stages:
         select = ",".join(home.datasets[family].keys) if family in home.datasets else "t2i/captioned"
         return site.page("empty", title="Data", missing="Nothing has been curated yet.", select=select)
-    return RedirectResponse(link(f"/data/{home.opening_stages[family].key}"))
+    filters = {name: value for name, value in request.query_params.items() if name != "family"}
+    return RedirectResponse(link(f"/data/{home.opening_stages[family].key}", **filters))
 
 
 @routes.get("/data/{key:path}")

@@ -5,6 +5,7 @@ The page loads these parts after itself, so that it never waits for a catalogue.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
 from contextlib import suppress
 from itertools import islice
 from random import Random
@@ -16,6 +17,7 @@ from fastapi.responses import RedirectResponse
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.jobs.common.training.reporting.progress import running_trainings
+from nextscale.jobs.ingest.sources.places import names_of
 from nextscale.pipelines.pages.common.home_models import find_home_model, open_for_request
 from nextscale.pipelines.pages.common.snapshot import Snapshot, Stage
 from nextscale.pipelines.pages.data.catalogues import Search
@@ -61,17 +63,35 @@ def show_records(site: Here, key: str, rows: Annotated[int, Query(ge=1, le=4)] =
 
 
 @routes.get("/find")
-def find_file(site: Here, source: Annotated[str, Query(max_length=200)]) -> Response:
-    """Redirect to the page of the record with this text in its name, or to a gallery if several match."""
+def find_file(site: Here, source: Annotated[str, Query(max_length=1024)]) -> Response:
+    """Redirect to the page of the record with this path or name, or to a gallery if several match.
+
+    If no record matches, render a page that says so.
+    """
     source = source.strip()
-    for stage in site.home.look().opening_stages.values():
-        records = site.catalogues.search(stage.chosen(""), Search(source=source), {}, 0, 2).records
+    for stage, search in _plan_searches(site.home.look(), source):
+        records = site.catalogues.search(stage.chosen(""), search, {}, 0, 2).records
         if len(records) == 1:
             drop, name = records[0].made.partition, records[0].row["source"]
             return RedirectResponse(link(f"/record/{stage.key}", drop=drop, source=name) + "#lineage")
         if records:
-            return RedirectResponse(link(f"/data/{stage.key}", source=source))
-    return RedirectResponse(link("/data", source=source))
+            return RedirectResponse(link(f"/data/{stage.key}", source=search.source))
+    return site.page("no_such_file", source=source)
+
+
+def _plan_searches(home: Snapshot, text: str) -> Iterator[tuple[Stage, Search]]:
+    """Yield the searches for a file's path or for a part of its name, starting with the most exact one."""
+    if not text or "\0" in text:
+        return
+    sources = {str(family): one for family, one in home.project.recipe.sources.given().items()}
+    path = storage.absolute(text) if text.startswith(("/", "~/", "./")) else text
+    for family, stage in home.opening_stages.items():
+        names = names_of(sources[family], path) if family in sources and storage.is_absolute(path) else []
+        for name in (one for one in names if one != path):
+            yield stage, Search(among=(name,))
+            yield stage, Search(source=f"{name}#")  # A video, a tar or a table holds several records.
+    for stage in home.opening_stages.values():
+        yield stage, Search(source=text)
 
 
 @routes.get("/samples")

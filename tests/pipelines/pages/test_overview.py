@@ -2,6 +2,7 @@
 
 import re
 import shutil
+from pathlib import Path
 
 import pyarrow as pa
 import pytest
@@ -14,7 +15,9 @@ from tests.releases.old_homes import RELEASES, OldProject
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.manifest import read_table, table_bytes
 from nextscale.jobs.common.training.reporting.run_files import METRICS
+from nextscale.jobs.ingest.sources.places import place_of
 from nextscale.pipelines.api.result_lines import describe_training
+from nextscale.pipelines.pages.site import link
 from nextscale.pipelines.workspace.models.current import make_current
 from nextscale.pipelines.workspace.models.ranking import read_losses
 from nextscale.pipelines.workspace.models.resolve import find_stored
@@ -34,6 +37,25 @@ def test_every_family_shows_records(visitor):
 def test_a_file_name_leads_to_its_lineage(visitor):
     assert addresses(visitor.read("/overview/find", source=" P04.png"), "/way/", "hx-get")
     assert visitor.get("/overview/find?source=p0").url.path.startswith("/data/")
+
+
+def test_a_full_path_leads_to_the_same_record_as_its_name(visitor):
+    by_name = visitor.get("/overview/find?source=p04.png").url
+    path = place_of(visitor.site.home.look().project.recipe.sources.t2i, by_name.params["source"])
+    assert Path(path).is_absolute()
+    assert visitor.get(link("/overview/find", source=path)).url == by_name
+
+
+@pytest.mark.parametrize("text", ["<b>nothing.png", "/elsewhere/p04.png", " ", "/a\0/b"])
+def test_a_search_without_a_match_says_so(visitor, text):
+    page = visitor.read("/overview/find", source=text)
+    assert f"No record of the current data matches <code><bdi>{escape(text.strip())}</bdi>" in page
+
+
+def test_the_address_of_the_data_keeps_its_filters(visitor):
+    plain = visitor.get("/data").url
+    filtered = visitor.get("/data?status=rejected&family=t2i").url
+    assert (filtered.path, dict(filtered.params)) == (plain.path, {"status": "rejected"})
 
 
 def test_the_terminal_prints_the_loss_that_the_tables_show(tmp_path):
