@@ -46,6 +46,9 @@ from nextscale.jobs.curate.forgotten import ForgottenImages
 
 _RELATED = ("sample_id", "duplicate_of")
 
+_COPY_REASONS = ("exact_duplicate", "near_duplicate", "altered_duplicate", "in_earlier_drop")
+"""The reasons for which curation rejects a copy. A row that has a `similarity` is only a similar image."""
+
 ImageSearch = Callable[[Sequence[str], Collection[int]], set[int]]
 """A function that takes the URIs of tables of measures and some images' ids, and returns ids of copies."""
 
@@ -94,6 +97,12 @@ def plan_forgetting(home: LineageOutputs, project: Project, texts: Sequence[str]
     requested |= {one.image_id for one in own_files if one.image_id is not None and one.names}
     requested |= {one.image_id for one in loose.values()}
     images = _add_duplicates(home, project.home, requested | _select_requested_images(home, named, ids))
+    # A record that only shows a forgotten image does not take its copies with it: they may lack that image.
+    whole = {fate.row["sample_id"] for fate in named if not _lists_images(fate.place)}
+    whole -= {one.record_id for _, some in inside for one in some}
+    ids |= _find_rejected_copies(home, whole & ids)
+    while copies := _find_rejected_copies(home, images):
+        images |= _add_duplicates(home, project.home, copies)
     signed = set(signatures_of(project.home, images)["sha256"].to_pylist())
     rows = [fate.row for fate in named if _is_image(fate) and fate.row["sample_id"] in images]
     unsigned = {row["sha256"]: row["source"] for row in rows if row["sha256"] not in signed}
@@ -169,6 +178,27 @@ def _add_duplicates(home: LineageOutputs, uri: str, ids: set[int]) -> set[int]:
     return found
 
 
+def _find_rejected_copies(home: LineageOutputs, ids: set[int]) -> set[int]:
+    """Return the ids of the further records that curation has rejected as copies of some records.
+
+    The next run would keep such a copy in place of its forgotten original. Copies of copies are included, and
+    semantic duplicates are not. A stale output is searched only if no current output has replaced it.
+    """
+    current = {(one.asset.key, one.partition) for one in home.curated if one.folder not in home.stale}
+    places = [
+        one
+        for one in home.curated
+        if one.folder not in home.stale or (one.asset.key, one.partition) not in current
+    ]
+    found, new = set(ids), ids
+    while new:
+        rows = (row for place in places for row in catalogue_rows(place, {"duplicate_of": Among(new)}))
+        copies = (row for row in rows if row["reason"] in _COPY_REASONS and row.get("similarity") is None)
+        new = {row["sample_id"] for row in copies} - found
+        found |= new
+    return found - ids
+
+
 def to_forget(home: str, plan: RecordTrace) -> list[Forgotten]:
     """Build the entries to add to the home's list of forgotten documents, one per sample, sorted by id."""
     records: dict[str, set[str]] = defaultdict(set)
@@ -228,9 +258,8 @@ def find_copies(
 ) -> list[Copy]:
     """Return the duplicates of the forgotten records that will remain, so that the user can review them.
 
-    These are the records' mirrored, cropped and framed copies, and the samples that curation rejected as
-    semantic duplicates of the records, or kept in their place. They also include copies of records that are
-    not single images.
+    These are the mirrored, cropped and framed copies that curation has not rejected in the records' favour,
+    the records' semantic duplicates, and the samples that curation has kept in the records' place.
 
     Args:
         home: the finished outputs.

@@ -76,8 +76,9 @@ def forget(
     deleted. All other packs stay byte for byte the same.
 
     An image is forgotten under any name, caption or source, and so are its resized or re-encoded copies, even
-    if they arrive later. Mirrored, cropped or framed copies, and images that are merely similar, are listed,
-    but not removed. Forgetting an image of a page forgets every page that shows it.
+    if they arrive later. Every copy that curation has rejected in a record's favour, such as a mirror image,
+    is forgotten with the record. Other mirrored, cropped or framed copies, and images that are merely
+    similar, are listed, but not removed. Forgetting an image of a page forgets every page that shows it.
 
     Nothing is retrained. The command lists the checkpoints that saw the documents, and the outputs of
     curation and extraction that still contain them. With `--purge`, it also deletes the images, thumbnails

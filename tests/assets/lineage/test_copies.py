@@ -14,12 +14,13 @@ from nextscale.assets.checks import Published
 from nextscale.assets.curate.t2i import EARLIER_COPIES
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.locate import Place
-from nextscale.assets.lineage.forget import Copy, find_copies
+from nextscale.assets.lineage.forget import Copy, find_copies, plan_forgetting, to_forget
 from nextscale.assets.lineage.home import LineageOutputs
 from nextscale.assets.lineage.trace import trace_records
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.jobs.curate.catalogue import set_column
+from nextscale.pipelines.workspace.home import Workspace
 
 SCHEMA = pa.schema(
     [
@@ -71,6 +72,22 @@ def test_copies_are_found_from_any_of_them(tmp_path: Path) -> None:
     assert copies(1)[0] == Copy("0000000000000002", "/in#2.png", True, "rejected", "exact_duplicate")
     assert not copies(1)[1].equal
     assert copies(7, {"0000000000000006"}) == []
+
+
+@pytest.mark.parametrize("key", ["t2i/scored", "text/scored"])
+def test_a_takedown_covers_the_rejected_copies_but_no_similar_record(key: str, tmp_path: Path) -> None:
+    recipe = small_recipe(f"sources.text={{kind: table, uri: {tmp_path}/texts, columns: {{text: text}}}}")
+    asset = next(one for one in job_assets(recipe) if one.key == key)
+    similar = [row(8, "gg", "in_earlier_drop", 1), row(9, "hh", "embedding_duplicate", 1)]
+    table = pa.Table.from_pylist([*ROWS, *similar], schema=SCHEMA)
+    table = set_column(table, "similarity", [None] * len(ROWS) + [0.97] * len(similar), pa.float64())
+    output = Output(str(tmp_path / "output"))
+    files = (output.publish_table("data/catalogue.parquet", table),)
+    output.commit(Manifest(asset=key, partition="d", fingerprint="f", files=files, counts=Counts()))
+    home = LineageOutputs([Place(asset, "d", output.uri, "f", {})])
+    project = Workspace(str(tmp_path / "home"), recipe).project()
+    entries = to_forget(project.home, plan_forgetting(home, project, [f"{1:016x}"]))
+    assert {name for one in entries for name in one.records} == {f"/in#{n}.png" for n in range(1, 6)}
 
 
 @pytest.mark.parametrize(

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import sys
+from os.path import getmtime
 from pathlib import Path
 
 import pyarrow.parquet as pq
@@ -72,7 +73,7 @@ def test_copies_are_left_out_told_and_forgotten(
 
 
 @pytest.mark.integration
-def test_altered_copies_reach_no_document_and_forget_lists_them(
+def test_altered_copies_reach_no_document_and_are_forgotten_with_their_original(
     ray_session: None, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     """Only one copy becomes a document, so the copies cannot be on both sides of the held-out split."""
@@ -100,13 +101,15 @@ def test_altered_copies_reach_no_document_and_forget_lists_them(
     reasons = [reason for one in folders for reason in read_catalogue(str(one))["reason"].to_pylist()]
     assert reasons == [reason for _, reason in images.values()]
 
-    def list_copies(name: str) -> list[str]:
+    def plan_takedown(name: str) -> tuple[list[str], list[str]]:
+        """Return the names of the records that would be forgotten, and of the copies that would remain."""
         plan = json.loads(run("forget", name, "--dry-run", "--json"))
-        assert len({record for one in plan["documents"] for record in one["records"]}) == 1
-        return [Path(copy["record"].replace("#", "/")).name for copy in plan["copies"]]
+        forgotten = {record for one in plan["documents"] for record in one["records"]}
+        return sorted(forgotten), [copy["record"] for copy in plan["copies"]]
 
-    assert list_copies("a.png") == ["b-cropped.png", "c-framed.png", "d-mirrored.png"]
-    assert list_copies("f-other.png") == []
+    assert plan_takedown("a.png") == (["a.png", "b-cropped.png", "d-mirrored.png"], ["c-framed.png"])
+    assert plan_takedown("d-mirrored.png") == (["d-mirrored.png"], ["a.png", "b-cropped.png", "c-framed.png"])
+    assert plan_takedown("f-other.png") == (["f-other.png"], [])
 
     def count_thumbnails() -> int:
         return sum(len(pq.read_table(path)) for path in home.glob("curated/**/thumbnails.parquet"))
@@ -114,3 +117,7 @@ def test_altered_copies_reach_no_document_and_forget_lists_them(
     assert count_thumbnails() == 3
     run("forget", "a.png", "--purge", "--yes")
     assert count_thumbnails() == 2
+    run("run", "--select", "t2i/*")
+    latest = (max(drop.iterdir(), key=getmtime) for drop in home.glob("curated/t2i/captioned/*"))
+    rows = [row for folder in latest for row in read_catalogue(str(folder)).to_pylist()]
+    assert {row["source"] for row in rows if row["status"] == "kept"} == {"e-variant.png", "f-other.png"}
