@@ -91,6 +91,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "jobs.plan.estimate.rates",
         "jobs.curate.content_keys",
         "jobs.ingest.sources.listings.changes",
+        "jobs.ingest.sources.listings.unmounted",
         "jobs.ingest.sources.selection.home_selection",
         "jobs.ingest.sources.discover",
         "jobs.ingest.sources.places",
