@@ -125,9 +125,10 @@ def advise(output: Published, reason: str | None) -> str:
                     format_change(recipe, f"{path}.{k}", v) for k, v in changes.items()
                 )
     if reason in getattr(output.settings, "scores", {}):
-        return _advise_on_score(
-            recipe, f"curation.{asset.key.partition('/')[0]}.scores.{reason}", rows[reason]
-        )
+        family = asset.key.partition("/")[0]
+        if reason not in getattr(getattr(recipe.curation, family), "scores", {}):
+            return "Check the block list, which another family sets and which applies to all families"
+        return _advise_on_score(recipe, f"curation.{family}.scores.{reason}", rows[reason])
     if reason == "no_caption" and asset.key == "t2i/captioned":
         return advise_on_captions(recipe, rows["source"][0].as_py())
     keys = (f"{asset.key} {reason}", re.sub("(?<=^vlm_).*", "", reason or ""), asset.key)

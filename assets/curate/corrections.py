@@ -56,7 +56,7 @@ def add_corrected_input(recipe: Recipe, asset: JobAsset) -> JobAsset:
 
 def list_block_lists(recipe: Recipe, family: str) -> list[str]:
     """Return the names of a family's scores that compare its records with a block list."""
-    scores = getattr(getattr(recipe.curation, family, None), "scores", {})
+    scores = recipe._scores_of(family)
     return sorted(name for name, score in scores.items() if score.target == "builtin:hashes")
 
 

@@ -25,7 +25,7 @@ def with_indexes(recipe: Recipe, curated: list[JobAsset]) -> list[JobAsset]:
     stages = []
     for asset in curated:
         name, family = score_name(asset.key), asset.key.partition("/")[0]
-        if name and (compared := recipe._compared_with(getattr(recipe.curation, family).scores[name])):
+        if name and (compared := recipe._compared_with(recipe._scores_of(family)[name])):
             own = {one.key: one for one in map(_index, compared, compared.values())}
             indexes |= own
             asset = replace(

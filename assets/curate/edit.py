@@ -106,11 +106,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
                 version="2",
             )
         ]
-    found = (
-        _source_assets(curation, without_fetch(source), recipe.vlm, records_asset(recipe, "edit"))
-        if source is not None
-        else []
-    )
+    found = _source_assets(recipe, curation, without_fetch(source)) if source is not None else []
     inputs = tuple(asset.key for asset in (*found[-1:], *synthetic))
     if not inputs:
         return []
@@ -132,12 +128,14 @@ def assets(recipe: Recipe) -> list[JobAsset]:
     return [*synthetic, *found, mixed]
 
 
-def _source_assets(curation: EditCuration, source: Source, vlm: VlmSettings, listed: str) -> list[JobAsset]:
+def _source_assets(recipe: Recipe, curation: EditCuration, source: Source) -> list[JobAsset]:
     """Return the assets that score, filter, judge and audit the image pairs of an edit source."""
+    vlm, listed = recipe.vlm, records_asset(recipe, "edit")
     no_model: VlmSettings = SourceText()
     # A VLM judge sees for itself how much has changed, so only the pixel-based judge needs this limit.
     max_changed = curation.max_changed if curation.judge == "measured" else None
-    scores = score_assets("edit/scored", curation.scores, source, curation.limits.max_bytes)
+    scorers = recipe._scores_of("edit")
+    scores = score_assets("edit/scored", scorers, source, curation.limits.max_bytes)
     parts = source.parts.values() if isinstance(source, Mix) else [source]
     read = add_correction(reader_version_fields(source, "3", "4"), source, "5", _PAIR_CORRECTION, PairsSource)
     if any(isinstance(one, EditTableSource) and len(as_names(one.columns.before)) > 1 for one in parts):
@@ -162,7 +160,7 @@ def _source_assets(curation: EditCuration, source: Source, vlm: VlmSettings, lis
             "edit/size_matched",
             "curate.edit.match",
             ("edit/scored", *(one.key for one in scores)),
-            EditMatchSettings(filters=curation.filters, scores=bounds_of(curation.scores)),
+            EditMatchSettings(filters=curation.filters, scores=bounds_of(scorers)),
             "Deduplicated pairs that have matching sizes, a visible change and an instruction.",
             (UNIQUE_IDS, thresholds_hold(RULES, "filters")),
             version="3",

@@ -59,7 +59,8 @@ def assets(recipe: Recipe, listed: str | None = None) -> list[JobAsset]:
     curation, encoder = recipe.curation.subject, StageEncoder.of(recipe, embedding)
     limits = curation.filters
     embed = EmbedSettings(source=source, max_pixels=limits.max_pixels, embedding=embedding)
-    scores = score_assets("subject/scored", curation.scores, source, limits.max_bytes)
+    scorers = recipe._scores_of("subject")
+    scores = score_assets("subject/scored", scorers, source, limits.max_bytes)
     return [
         stage(
             "subject/scored",
@@ -81,7 +82,7 @@ def assets(recipe: Recipe, listed: str | None = None) -> list[JobAsset]:
                 filters=limits,
                 duplicates=curation.duplicates,
                 max_group=curation.max_group,
-                scores=bounds_of(curation.scores),
+                scores=bounds_of(scorers),
             ),
             "Images that pass every threshold, deduplicated within each group; single images are rejected.",
             (thresholds_hold(PICTURE_RULES, "filters"), GROUPS),

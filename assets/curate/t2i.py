@@ -110,8 +110,9 @@ def assets(recipe: Recipe, listed: str | None = None) -> list[JobAsset]:
 
 def _filter_assets(recipe: Recipe, source: Source, captions: Captions | None, listed: str) -> list[JobAsset]:
     curation, limits = recipe.curation.t2i, recipe.curation.t2i.filters
-    scores = score_assets("t2i/scored", curation.scores, source, limits.max_bytes)
-    bounds = bounds_of(curation.scores)
+    scorers = recipe._scores_of("t2i")
+    scores = score_assets("t2i/scored", scorers, source, limits.max_bytes)
+    bounds = bounds_of(scorers)
     return [
         stage(
             "t2i/scored",

@@ -31,7 +31,8 @@ def assets(recipe: Recipe) -> list[JobAsset]:
     source, curation = recipe.sources.text, recipe.curation.text
     if source is None:
         return []
-    scores = score_assets("text/scored", curation.scores, source, curation.max_bytes)
+    scorers = recipe._scores_of("text")
+    scores = score_assets("text/scored", scorers, source, curation.max_bytes)
     return [
         stage(
             "text/scored",
@@ -49,7 +50,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             "curate.text.filter",
             ("text/scored", *(one.key for one in scores)),
             TextFilterSettings(
-                filters=curation.filters, duplicates=curation.duplicates, scores=bounds_of(curation.scores)
+                filters=curation.filters, duplicates=curation.duplicates, scores=bounds_of(scorers)
             ),
             "Texts that pass every threshold and are not duplicates.",
             (UNIQUE_IDS, thresholds_hold(RULES, "filters")),

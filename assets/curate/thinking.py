@@ -65,7 +65,8 @@ def assets(recipe: Recipe) -> list[JobAsset]:
     source, filters = without_fetch(source), curation.filters
     read = add_correction(reader_version_fields(source, "1", "2", "3"), source, "4", PADDING_CORRECTION)
     read = add_tar_correction(add_correction(read, source, "5", BARS_CORRECTION), source, "6")
-    scores = score_assets("thinking/scored", curation.scores, source, filters.max_bytes)
+    scorers = recipe._scores_of("thinking")
+    scores = score_assets("thinking/scored", scorers, source, filters.max_bytes)
     return [
         *stages,
         stage(
@@ -81,7 +82,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             "thinking/triplets",
             "curate.thinking.triplets",
             ("thinking/scored", *(one.key for one in scores)),
-            TripletSettings(source=source, filters=filters, scores=bounds_of(curation.scores)),
+            TripletSettings(source=source, filters=filters, scores=bounds_of(scorers)),
             "Triplets that pass every threshold, as WebDataset tars.",
             (UNIQUE_IDS, thresholds_hold(RULES, "filters"), DECODABLE, DOCUMENTS, ORDER),
             tokens="triplets",

@@ -94,7 +94,8 @@ def assets(recipe: Recipe) -> list[JobAsset]:
     if source is None:
         return stages
     source, limits = without_fetch(source), curation.dialogues
-    scores = score_assets("understanding/checked", curation.scores, source, limits.max_bytes)
+    scorers = recipe._scores_of("understanding")
+    scores = score_assets("understanding/checked", scorers, source, limits.max_bytes)
     read = reader_version_fields(source, "4", "5")
     read = add_correction(read, source, "6", _LLAVA_CORRECTION, LlavaOneVisionSource)
     read = add_correction(read, source, "7", _TABLE_CORRECTION, TableSource)
@@ -114,7 +115,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             "understanding/dialogues",
             "curate.understanding.dialogues",
             ("understanding/checked", *(one.key for one in scores)),
-            DialoguesSettings(source=source, dialogues=limits, scores=bounds_of(curation.scores)),
+            DialoguesSettings(source=source, dialogues=limits, scores=bounds_of(scorers)),
             "Dialogues that pass every threshold, as WebDataset tars.",
             (UNIQUE_IDS, thresholds_hold(RULES, "dialogues"), DECODABLE, DOCUMENTS),
             tokens="dialogues",

@@ -77,7 +77,8 @@ def assets(recipe: Recipe) -> list[JobAsset]:
     source, curation = recipe.sources.video, recipe.curation.video
     if source is None:
         return []
-    scores = score_assets("video/scored", curation.scores, source, curation.max_bytes)
+    scorers = recipe._scores_of("video")
+    scores = score_assets("video/scored", scorers, source, curation.max_bytes)
     scored = add_correction(reader_version_fields(source, "2", "3"), source, "4", _CLIP_CORRECTION)
     scored = {"version": "5", "corrections": scored.get("corrections", {}) | {"5": _SHOT_CORRECTION}}
     return [
@@ -105,7 +106,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
                 filters=curation.filters,
                 duplicates=curation.duplicates,
                 classes=curation.classes,
-                scores=bounds_of(curation.scores),
+                scores=bounds_of(scorers),
             ),
             "Clips that pass every threshold, deduplicated, with some classes downsampled.",
             (UNIQUE_IDS, thresholds_hold(RULES, "filters"), CLASS_SHARES),

@@ -46,7 +46,8 @@ def assets(recipe: Recipe) -> list[JobAsset]:
         return []
     source, curation = without_fetch(recipe.sources.web), recipe.curation.get_section(WebCuration)
     images = curation.images
-    scores = score_assets("web/scored", curation.scores, source, images.max_bytes)
+    scorers = recipe._scores_of("web")
+    scores = score_assets("web/scored", scorers, source, images.max_bytes)
     return [
         stage(
             "web/scored",
@@ -62,7 +63,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             "web/filtered",
             "curate.web.filter",
             ("web/scored", *(one.key for one in scores)),
-            PageFilterSettings(**dict(curation) | {"scores": bounds_of(curation.scores)}),
+            PageFilterSettings(**dict(curation) | {"scores": bounds_of(scorers)}),
             "Pages that pass every threshold and are not duplicates, without their icons, logos and banners.",
             (UNIQUE_IDS, thresholds_hold(RULES, "filters")),
             only_decides=True,

@@ -115,7 +115,7 @@ def _licence_asset_key(recipe: Recipe, documents: JobAsset) -> str:
 
 
 def _scores(recipe: Recipe, family: str) -> Mapping[str, Score]:
-    return getattr(getattr(recipe.curation, family, None), "scores", {})
+    return recipe._scores_of(family)
 
 
 def _named_licences(recipe: Recipe, family: str) -> Iterator[str]:

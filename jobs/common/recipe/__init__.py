@@ -60,7 +60,7 @@ from nextscale.jobs.curate.edit.settings import EditCuration
 from nextscale.jobs.curate.faces.settings import FaceBlur
 from nextscale.jobs.curate.redaction.settings import Redaction
 from nextscale.jobs.curate.scores.builtin_settings import Overlap
-from nextscale.jobs.curate.scores.settings import Score
+from nextscale.jobs.curate.scores.settings import Score, add_block_lists
 from nextscale.jobs.curate.subject.settings import SubjectCuration
 from nextscale.jobs.curate.t2i.settings import T2ICuration
 from nextscale.jobs.curate.text.settings import TextCuration
@@ -621,6 +621,12 @@ class Recipe(Section):
         sources = [source for name, source in self.sources.given().items() if name in named_after]
         parts = [set(source.parts) if isinstance(source, Mix) else set() for source in sources]
         return {name for names in parts for name in names} if all(parts) else set()
+
+    def _scores_of(self, family: str) -> dict[str, Score]:
+        """Return the scores of a family's source by name: its own, and every family's block lists."""
+        if family not in self.sources.given():
+            return {}
+        return add_block_lists(family, {name: getattr(one, "scores", {}) for name, one in self.curation})
 
     def _scored_in(self, family: str, score: str) -> list[str]:
         """Return the families whose curation computes a named score for the documents of `family`.

@@ -82,7 +82,7 @@ class Watermark(_Classifier):
 
 
 class Hashes(Builtin):
-    """`builtin:hashes`: 1 if a file of the record is on a block list, else 0."""
+    """`builtin:hashes`: 1 if a file of the record is on a block list, else 0. It applies to all families."""
 
     runs = "nextscale.jobs.curate.scores.blocked_hashes:BlockedHashes"
     of = "file"

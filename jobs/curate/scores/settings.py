@@ -19,7 +19,7 @@ from pydantic import (
 from nextscale.infra.config.section import Section
 from nextscale.infra.families import SOURCE_SPECS, SPECS, TEXT_ONLY
 from nextscale.infra.plugins.settings import Plugin
-from nextscale.jobs.curate.scores.builtin_settings import Builtin, Input, builtin_of
+from nextscale.jobs.curate.scores.builtin_settings import Builtin, Hashes, Input, builtin_of
 from nextscale.jobs.ingest.sources.settings import Source
 
 CAPTIONER = "t2i/described"
@@ -156,6 +156,28 @@ def scores_of(family: str) -> Any:
 
 
 Scores = dict[Annotated[str, Field(pattern="^[a-z][a-z0-9]*(_[a-z0-9]+)*$", max_length=40)], Score]
+
+
+def add_block_lists(family: str, scores: Mapping[str, Mapping[str, Score]]) -> dict[str, Score]:
+    """Return a family's own scores together with the block lists of the other families, by name.
+
+    A block list is not added if the family has a score of the same list, or if its limits reject no listed
+    file. It is called `<name>_of_<other family>` if its own name is taken in the family.
+
+    Args:
+        family: the family whose records are scored.
+        scores: the scores that the recipe sets, by family and name.
+    """
+    found = dict(scores.get(family, {}))
+    for other, theirs in scores.items():
+        for name, score in sorted(theirs.items()):
+            if not isinstance(options := score._builtin, Hashes) or score.max is None or score.max >= 1:
+                continue
+            own = (one._builtin for one in found.values())
+            if options.path not in (one.path for one in own if isinstance(one, Hashes)):
+                is_taken = name in found or name in SPECS[family].reserved_names.split()
+                found[f"{name}_of_{other}" if is_taken else name] = score
+    return found
 
 
 def bounds_of(scores: Mapping[str, Score]) -> dict[str, Bounds]:

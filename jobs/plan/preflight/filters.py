@@ -46,7 +46,7 @@ def filter_checks(
 def _keeps_images_out(options: object) -> bool:
     if isinstance(options, Licences):
         return options.allow is not None
-    return isinstance(options, _Classifier | Hashes | Overlap)
+    return isinstance(options, _Classifier | Overlap)
 
 
 def _list_checks(path: str, parse: Parse, runs_here: bool) -> Iterator[Callable[[], object]]:

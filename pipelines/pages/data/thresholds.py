@@ -75,10 +75,15 @@ class Limits:
     def of(self, recipe: Recipe) -> Section:
         """Return the stage's section of a recipe, with `auto` limits resolved and score limits added."""
         section: Section = reduce(getattr, self.path, recipe)
-        scores = getattr(recipe.curation, self.path[1]).scores
+        scores = recipe._scores_of(self.path[1])
         return _with_bounds(
             with_thresholds(section, self.metadata), {one: scores[one] for one in self.scores}
         )
+
+    def list_adjustable(self, recipe: Recipe) -> list[Rule]:
+        """Return the rules whose limits the family sets itself, unlike another family's block list."""
+        shared = set(self.scores).difference(getattr(recipe.curation, self.path[1]).scores)
+        return [rule for rule in self.rules if rule.reason not in shared]
 
     def path_of(self, rule: Rule) -> tuple[str, ...]:
         """Return the path of keys under which a recipe sets a rule's limit."""
@@ -103,7 +108,7 @@ class Limits:
             UserError: a limit is not valid.
         """
         values = to_json(recipe)
-        for rule in (rule for rule in self.rules if rule.setting in typed):
+        for rule in (rule for rule in self.list_adjustable(recipe) if rule.setting in typed):
             *groups, last = self.path_of(rule)
             reduce(dict.__getitem__, groups, values)[last] = typed[rule.setting] or None
         try:
@@ -215,7 +220,7 @@ def page(site: Here, family: str, name: str, drop: str = "", saved: bool = False
     """Render the Thresholds page of a stage, with a slider for each limit."""
     home, stage, limits = _find(site, family, name)
     measured, section = _load_measures(site, stage.chosen(drop), limits), limits.of(home.project.recipe)
-    rules = {rule.setting: rule for rule in limits.rules}
+    rules = {rule.setting: rule for rule in limits.list_adjustable(home.project.recipe)}
     return site.page(
         "thresholds",
         stages=[one for one in home.stages.values() if limits_of(one)],

@@ -86,8 +86,9 @@ def run(ray_session, root):
     for family in DECIDED_BY:
         overrides += [
             f"sources.{family}={{target: '{root}/mine.py:records', options: {{family: {family}}}}}",
-            f"curation.{family}.scores={{unsafe: {unsafe}, blocked: {blocked}}}",
+            f"curation.{family}.scores={{unsafe: {unsafe}}}",
         ]
+    overrides += [f"curation.t2i.scores.blocked={blocked}"]  # One block list covers every family.
     overrides += ["curation.t2i.scores.unlicensed.target=builtin:licence", "curation.blur_faces.model=null"]
 
     def run(selection, *more):

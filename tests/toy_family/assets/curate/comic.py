@@ -11,7 +11,7 @@ def assets(recipe):
     source, own = recipe.sources.given().get("comic"), recipe.curation.get_section(ComicCuration)
     if source is None:
         return []
-    scores = score_assets("comic/measured", own.scores, source, own.filters.max_bytes)
+    scores = score_assets("comic/measured", recipe._scores_of("comic"), source, own.filters.max_bytes)
     return [
         stage(
             "comic/measured",
@@ -25,7 +25,7 @@ def assets(recipe):
             "comic/strips",
             "curate.comic.write",
             ("comic/measured", *(one.key for one in scores)),
-            WriteComics(source=source, filters=own.filters, scores=bounds_of(own.scores)),
+            WriteComics(source=source, filters=own.filters, scores=bounds_of(recipe._scores_of("comic"))),
             "The kept comics.",
             (UNIQUE_IDS, DOCUMENTS, thresholds_hold(RULES, "filters")),
             tokens="comic",
