@@ -71,6 +71,7 @@ def list_keys(values):
 def find_keys_that_change_something(name, own, count):
     before = run(name, *own)
     values, rng = to_json(before), random.Random(f"{name} {own}")
+    del values["fit"]  # A resolved recipe has only the fit's values. `fit=null` would turn the fit off.
     keys, wrong = [key for key in list_keys(values) if key.partition(".")[0] in values], {}
     for key in rng.sample(keys, min(count, len(keys))):
         setting = f"{key}={json.dumps(get_value(values, key))}"

@@ -136,7 +136,7 @@ def test_the_transformers_training(how):
 @pytest.mark.parametrize("dtype", [torch.float32, torch.float16])
 def test_deepspeed_as_on_a_t4(zero_stage, positions, dtype, monkeypatch):
     monkeypatch.setattr("nextscale.model.transformer.model.pack_attention", BucketedAttention)
-    for module in ("train.engine", "plan.estimate.training_memory"):
+    for module in ("common.training.optimizers.engine", "plan.estimate.training_memory"):
         monkeypatch.setattr(f"nextscale.jobs.{module}.MOST_IN_LONE_BUCKET", 1000)
     monkeypatch.setattr(activations, "_DOCUMENT_POSITIONS", 32)
     # DeepSpeed refuses fp16 on a CPU that only emulates it.
