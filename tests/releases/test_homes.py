@@ -371,7 +371,7 @@ def test_a_home_of_nextflow_keeps_its_trial_its_answers_its_takedown_and_its_que
 
     (folder,) = project.folders("video/interleaved")
     answered = read_manifest(folder).hash
-    assert "petals" in str(project.catalogue("video/interleaved").to_pylist())
+    assert b"petals" in Path(folder, "data/000000.tar").read_bytes()
     shutil.rmtree(folder)
     project.run("video/interleaved")
     assert read_manifest(folder).hash == answered
