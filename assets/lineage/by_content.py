@@ -1,15 +1,15 @@
 """This module finds forgotten images by their bytes, wherever a home stores them.
 
 Lineage follows names from one catalogue to the next, so it misses an image whose catalogues `clean` has
-removed, or whose record had another name. The searches here use only checksums and sample ids, and read the
-files that exist, whether or not their output is finished.
+removed, or whose record had another name. The searches here use only the images' content and sample ids, and
+read the files that exist, whether or not their output is finished.
 """
 
 from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property
@@ -82,6 +82,10 @@ class Takedowns:
     def is_leftover(self, member: Member) -> bool:
         """Return whether a member that no output uses belonged to a forgotten document."""
         return get_key(member) in self.keys or member.sha256 in self.checksums or member.sha256 in self.shown
+
+    def is_forgotten_file(self, data: bytes) -> bool:
+        """Return whether some bytes are exactly a forgotten file."""
+        return hashlib.sha256(data).digest() in self.checksums
 
     def _has_forgotten_parent(self, member: Member) -> bool:
         if not (member.content and b'"parents":["' in member.content):
@@ -195,8 +199,8 @@ def has_binary_data(uri: str, ids: pa.Array) -> bool:
     return any(any(row.values()) for row in matching(uri, condition, columns))
 
 
-def find_rows_with_files(uri: str, checksums: Collection[bytes]) -> set[str]:
-    """Return the record names of a table's rows that store a file with one of some checksums.
+def find_rows_with_files(uri: str, is_wanted: Callable[[bytes], bool]) -> set[str]:
+    """Return the record names of a table's rows that store a file for whose bytes `is_wanted` is true.
 
     This reads the whole table. A row without a `source` has an empty name.
     """
@@ -204,7 +208,7 @@ def find_rows_with_files(uri: str, checksums: Collection[bytes]) -> set[str]:
     with storage.open_input(uri) as stream:
         for batch in pq.ParquetFile(stream).iter_batches(64, use_threads=False):
             for row in batch.to_pylist():
-                if any(hashlib.sha256(one).digest() in checksums for one in _iter_bytes(row)):
+                if any(map(is_wanted, _iter_bytes(row))):
                     found.add(str(row.get("source", "")))
     return found
 

@@ -119,7 +119,7 @@ def _find_imports(place: Place, takedowns: Takedowns) -> set[str]:
     """Return the names of the records of a plug-in that have a forgotten file. Their ids do not show that."""
     paths = place.manifest.paths(IMPORTED_RECORDS) if place.manifest else []
     uris = (storage.join(place.folder, path) for path in paths)
-    return set[str]().union(*(find_rows_with_files(uri, takedowns.checksums) for uri in uris))
+    return set[str]().union(*(find_rows_with_files(uri, takedowns.is_forgotten_file) for uri in uris))
 
 
 def _has_binary_data(place: Place, takedowns: Takedowns) -> bool:

@@ -36,10 +36,14 @@ _FIX_OUTPUT = "could not be purged; delete the folder of its output"
 _FIX_DOWNLOAD = "is an unfinished download or import; finish it with `nextscale run`, and purge again"
 
 
-def find_remaining_copies(home: str, takedowns: Takedowns, sources: Sequence[str] = ()) -> dict[str, str]:
+def find_remaining_copies(
+    home: str, takedowns: Takedowns, is_copy: Callable[[bytes], bool], sources: Sequence[str] = ()
+) -> dict[str, str]:
     """Return each file of a home that has forgotten image data or cannot be checked, with advice.
 
     Args:
+        is_copy: the test for the images in the user's own files. Checksums are not enough for these, because
+            an export removes the metadata of its images.
         sources: the folders of the user's sources. A source inside the home is skipped.
     """
     own = tuple(f"{home}/{area}/" for area in HOME_AREAS)
@@ -66,7 +70,12 @@ def find_remaining_copies(home: str, takedowns: Takedowns, sources: Sequence[str
     with_copies = [*_search_tars(home, files, takedowns, note_damage)]
     for uri in files:
         try:
-            if _search_file(home, uri, files, takedowns, is_output=uri.startswith(own)):
+            path = uri.removeprefix(f"{home}/")
+            if (
+                _search_output(uri, path, files, takedowns)
+                if uri.startswith(own)
+                else _search_own_file(uri, path, is_copy)
+            ):
                 with_copies.append(uri)
         except pa.ArrowException:
             note_damage(uri)
@@ -102,14 +111,15 @@ def _search_tars(
             yield tar
 
 
-def _search_file(home: str, uri: str, files: Collection[str], takedowns: Takedowns, is_output: bool) -> bool:
-    """Return whether a table or an image file has forgotten image data."""
-    path = uri.removeprefix(f"{home}/")
-    if not is_output:
-        if split(path)[1] in PICTURES:
-            return bytes.fromhex(storage.sha256(uri)) in takedowns.checksums
-        is_table = path.endswith(".parquet") and path != SIGNATURES
-        return is_table and bool(find_rows_with_files(uri, takedowns.checksums))
+def _search_own_file(uri: str, path: str, is_copy: Callable[[bytes], bool]) -> bool:
+    """Return whether a user's table or image file has forgotten image data. `path` starts at the home."""
+    if split(path)[1] in PICTURES:
+        return is_copy(storage.read_bytes(uri))
+    return path.endswith(".parquet") and path != SIGNATURES and bool(find_rows_with_files(uri, is_copy))
+
+
+def _search_output(uri: str, path: str, files: Collection[str], takedowns: Takedowns) -> bool:
+    """Return whether a table of an output has forgotten image data. `path` starts at the home."""
     if not path.endswith(".parquet") or path.endswith(MANIFEST):
         return False
     if path.startswith("packs/"):
@@ -118,5 +128,5 @@ def _search_file(home: str, uri: str, files: Collection[str], takedowns: Takedow
         rows = matching(uri, {"sha256": Among(one.hex() for one in takedowns.checksums)}, ["tar"])
         return f"{locate_output(uri)}/{MANIFEST}" in files and any(row["tar"] for row in rows)
     if path.endswith(IMPORTED_RECORDS):
-        return bool(find_rows_with_files(uri, takedowns.checksums))
+        return bool(find_rows_with_files(uri, takedowns.is_forgotten_file))
     return path.startswith(("curated/", "tokens/")) and has_binary_data(uri, takedowns.ids)

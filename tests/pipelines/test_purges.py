@@ -145,7 +145,7 @@ def test_an_unused_resized_copy_is_purged_although_last_copies_stay(home):
     assert list_held(home) == without(range(8), 3)
 
 
-@pytest.mark.parametrize("kind", ["webdataset", "parquet", "file", "damaged"])
+@pytest.mark.parametrize("kind", ["webdataset", "parquet", "imagefolder", "file", "damaged"])
 def test_a_copy_that_a_purge_must_not_change_is_named(home, kind):
     if kind in ("file", "damaged"):
         (home / "mine").mkdir()

@@ -113,7 +113,8 @@ def check_purge(workspace: Workspace, result: PurgeResult, *, deletes_versions: 
     """
     home = workspace.home
     sources = [root.folder for source in workspace.recipe.sources.given().values() for root in roots(source)]
-    result.copies = find_remaining_copies(home, Takedowns.read(home), sources)
+    takedowns = Takedowns.read(home)
+    result.copies = find_remaining_copies(home, takedowns, partial(_is_copy, takedowns), sources)
     try:
         result.old_versions = _list_versions_of_images(home)
     except UserError as error:
@@ -161,14 +162,24 @@ def _list_all_samples(workspace: Workspace) -> Takedowns:
 
 def _is_forgotten(takedowns: Takedowns, member: Member) -> bool:
     """Return whether a member that no output uses is forgotten, or is a resized or re-encoded copy."""
-    from nextscale.jobs.common.media.images import DecodeError, decode
-    from nextscale.jobs.curate.pictures.measures import compute_signature
-
     if takedowns.is_leftover(member) or member.is_document:
         return takedowns.is_leftover(member)
     try:
-        return takedowns.matcher.has_copy(compute_signature(decode(read_stored(member))))
-    except (DecodeError, DamagedTarError):
+        return _is_copy(takedowns, read_stored(member))
+    except DamagedTarError:
+        return False
+
+
+def _is_copy(takedowns: Takedowns, data: bytes) -> bool:
+    """Return whether some bytes are a forgotten file, or a stripped, resized or re-encoded copy of it."""
+    from nextscale.jobs.common.media.images import DecodeError, decode
+    from nextscale.jobs.curate.pictures.measures import compute_signature
+
+    if takedowns.is_forgotten_file(data):
+        return True
+    try:
+        return takedowns.matcher.has_copy(compute_signature(decode(data)))
+    except DecodeError:
         return False
 
 
