@@ -14,6 +14,7 @@ from nextscale.assets.home.history.recipes import CURRENT
 from nextscale.infra.config.settings import dagster_home
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import held_files, storage
+from nextscale.infra.files.full_disk import explain_full_disk
 from nextscale.infra.outputs.formats import NewerFormatError
 from nextscale.infra.system.alive import in_turn
 from nextscale.pipelines.migrate.commit import commit_files, move_staged_files
@@ -44,8 +45,8 @@ def migrate_home(home: str) -> None:
             del _IN_MEMORY[home]
         if not _needs_migration(home):
             return
-        is_read_only = _is_read_only(home)
-        with _explain_failure(), nullcontext() if is_read_only else in_turn(_locate_lock(home)):
+        is_read_only, lock = _is_read_only(home), _locate_lock(home)
+        with _explain_failure(), explain_full_disk(lock), nullcontext() if is_read_only else in_turn(lock):
             if (found := home_file.find_home_file(home)) and found.pending:
                 move_staged_files(home, found.pending)
             if _needs_migration(home):  # Another process may have held the lock.
