@@ -1,5 +1,6 @@
-"""Add the content keys that corrections of release 0.5.0 lack, and the outlines that those of 0.6.0 lack too.
+"""Complete a home's stored corrections, so that each finds its record after the record is renamed or edited.
 
+Corrections of 0.5.0 lack their records' content keys, and those of 0.5.0 and 0.6.0 lack the outlines.
 Both come from the stored outputs, which still list a record after its texts have been edited. They do not
 enter the hash of the corrections, so no output becomes stale.
 """
