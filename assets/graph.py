@@ -62,7 +62,7 @@ def job_assets(recipe: Recipe) -> list[JobAsset]:
     curated += replay.assets(recipe)
     final = corrections.select_final(curated)
     extracted = tokens.assets(recipe, final)
-    packs = {name: packing.assets(recipe, name, extracted) for name in recipe.stages}
+    packs = {name: packing.assets(recipe, name, curated, extracted) for name in recipe.stages}
     stages = [
         asset
         for name in recipe.stages

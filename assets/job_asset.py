@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any
+from typing import Any, TypeVar
 
 from pydantic import BaseModel
 
@@ -17,7 +17,6 @@ from nextscale.assets.checks.filter_rates import KEEPS_MOST
 from nextscale.assets.checks.image_sizes import LARGE_ENOUGH, MEASURED_BY
 from nextscale.assets.checks.kept_records import KEEPS_RECORDS, NOT_EMPTY
 from nextscale.assets.checks.sidecars import SIDECARS_READ
-from nextscale.assets.checks.split_copies import SPLITS_APART
 from nextscale.assets.partitions import SEPARATOR, Partitioning
 from nextscale.infra.families import SOURCE_SPECS, families_with_records
 from nextscale.infra.files import storage
@@ -27,6 +26,8 @@ from nextscale.infra.outputs.manifest import digest, fingerprint
 from nextscale.jobs.common.fingerprints.places import as_compared
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.vlm.settings import Asked
+
+T = TypeVar("T")
 
 _FILTER = ("t2i/selected", "t2i/captioned")
 """The keys of the assets that get a warning check for one filter rejecting most of their records.
@@ -71,6 +72,10 @@ class JobAsset:
     """Whether the job for a drop also reads the asset's own outputs for all earlier drops."""
     records_from: tuple[str, ...] = ()
     """The keys of the inputs whose kept records this asset must each keep, reject or mark as errored."""
+    tests_from: tuple[str, ...] = ()
+    """The keys of the inputs of which the job reads only the drops that have records of a test split."""
+    reads_sides: bool = False
+    """Whether the job needs to know what its model has trained on and held out; see `JobSpec.ancestors`."""
     levels_read: Mapping[str, Sequence[str]] = field(default_factory=dict)
     """The resolution levels that an unpartitioned asset reads from each of its token inputs, by input key."""
     checks: tuple[Check, ...] = ()
@@ -105,6 +110,8 @@ class JobAsset:
 
     It is shown to users who have outputs of an earlier version.
     """
+    added: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
+    """The inputs and settings that each job version has added, which earlier fingerprints do not cover."""
     is_import: bool = False
     """Whether the job imports, copies or derives weights instead of training them."""
     corrects: str = ""
@@ -131,6 +138,11 @@ class JobAsset:
     def code_part(self) -> str | None:
         """The key in `code_revisions` for the model that the asset trains, or None if it trains none."""
         return None if self.is_import else _CODE_PARTS.get(self.job)
+
+    def omit_added(self, values: dict[str, T], version: str) -> dict[str, T]:
+        """Return settings or input hashes without those that were added after a version of the job."""
+        later = {name for since, names in self.added.items() if int(since) > int(version) for name in names}
+        return {name: value for name, value in values.items() if name not in later}
 
     def get_code_revision(self, recipe: Recipe) -> str:
         """Return the user's label for the code that the asset trains with, or "" if there is none."""
@@ -162,7 +174,9 @@ class JobAsset:
         `thresholds`. All drops share the version, so it covers their corrections only `with_corrections`.
         """
         keys: list[str | None] = [f"{SEPARATOR}{level}" for level in self.levels]
-        settings = [as_compared(self.settings(recipe, key)) for key in keys or [None]]
+        settings = [
+            self.omit_added(as_compared(self.settings(recipe, key)), self.version) for key in keys or [None]
+        ]
         if self.corrects_drops and not with_corrections:
             settings = [one | {"corrections": None} for one in settings]
         version = self.version + self.get_code_revision(recipe)
@@ -174,7 +188,6 @@ class JobAsset:
         return storage.join(home, self.area, part, name)
 
 
-_MEASURES = [source.measuring_stage for source in SOURCE_SPECS.values()]
 _READS_SIDECARS = [SOURCE_SPECS[family].measuring_stage for family in families_with_records("image", "video")]
 
 
@@ -209,7 +222,6 @@ def stage(
     family, is_first = key.partition("/")[0], inputs[0].startswith("raw/")
     checks += (FILES_HAVE_RECORDS,) if is_first else ()
     checks += (SIDECARS_READ,) if key in _READS_SIDECARS else ()
-    checks += (SPLITS_APART,) if key in _MEASURES else ()
     checks += (LARGE_ENOUGH,) if key in MEASURED_BY else ()
     checks += (KEEPS_MOST,) if hasattr(settings, "scores") or key in _FILTER else ()
     usual: dict[str, Any] = {

@@ -71,10 +71,9 @@ class JobSpec(BaseModel, Generic[S]):
     """The folder for results that other outputs can reuse, such as VLM answers. It never affects the output.
     """
     earlier: tuple[str, ...] = ()
-    """The folders of earlier outputs with the same code and settings, to reuse for unchanged records.
-
-    Packing instead gets the earlier packs whose held-out split it must keep.
-    """
+    """The folders of earlier outputs with the same code and settings, to reuse for unchanged records."""
+    ancestors: tuple[str, ...] = ()
+    """The folders of the packs that the model has been trained on, newest first, if the job needs them."""
     forgotten: str | None = None
     """The URI of the table of images taken down with `nextscale forget`, or None if the home has none."""
     corrections: str | None = Field(default=None, exclude_if=lambda uri: uri is None)

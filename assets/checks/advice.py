@@ -80,6 +80,7 @@ _OTHER_RULES: dict[str, dict[str, Sequence[Rule]]] = {
 
 _HINTS = {
     "caption_not_utf8": "Save the captions as UTF-8",
+    "test_copy": "These records are in the test split too, so training on them would inflate its results",
     "in_earlier_drop": "Nothing is wrong if this drop repeats earlier ones; to keep such copies, set "
     "{curation.t2i.across_drops=false}",
     "no_caption": "Add captions, or name their column or key in {source}: {inspect}",

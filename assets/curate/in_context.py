@@ -61,6 +61,7 @@ def evaluations(recipe: Recipe, name: str) -> list[JobAsset]:
             inputs=(f"training/{name}", "tokenizer/decoder", _COMPOSED),
             settings=lambda _recipe, _: settings,
             description=f"In-context editing after stage {name}: can the model infer an edit from examples?",
+            reads_sides=True,
             checks=(_CONTROLLED,),
             resources=Resources(gpus=GPUS[recipe.device], without_workers=True),
         )

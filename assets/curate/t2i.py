@@ -287,6 +287,7 @@ def _document_assets(recipe: Recipe, source: Source, captions: Captions | None) 
             (UNIQUE_IDS, EARLIER_COPIES),
             earlier_drops=curation.across_drops,
             only_decides=True,
+            **add_correction({}, source, "2", "copies of test images are rejected"),
         ),
         *described,
         stage(

@@ -32,6 +32,7 @@ def assets(recipe: Recipe, stage: str) -> list[JobAsset]:
             inputs=(f"training/{stage}", "tokenizer/decoder", "t2i/captioned", *packs, *own),
             settings=lambda recipe, _: _settings(recipe, stage),
             description=f"Fréchet distance, CLIP score and memorisation after stage {stage}.",
+            reads_sides=True,
             checks=(_EVERY_SCORE,),
             thresholds={"metrics": {"stages"}},
             resources=Resources(gpus=training.GPUS[recipe.device], without_workers=True),

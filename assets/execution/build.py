@@ -58,6 +58,7 @@ from nextscale.assets.home.dagster_records import (
 )
 from nextscale.assets.home.earlier_outputs import earlier_outputs
 from nextscale.assets.home.forgotten_images import update_signatures
+from nextscale.assets.home.history.ancestor_packs import find_ancestor_packs
 from nextscale.assets.home.history.causes import why_outdated
 from nextscale.assets.home.history.code_edits import record_and_check_code
 from nextscale.assets.home.history.origins import find_origin, record, remember
@@ -220,6 +221,7 @@ def spec_of(place: Place, project: Project) -> JobSpec[Any]:
         code_revision=asset.get_code_revision(recipe),
         seed=asset.seed(recipe),
         inputs=place.inputs,
+        ancestors=find_ancestor_packs(project, place),
         output=place.folder,
         cache=storage.join(project.home, "cache"),
         corrections=storage.join(project.home, CORRECTIONS_FILE) if asset.corrects else None,

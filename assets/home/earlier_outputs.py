@@ -6,7 +6,6 @@ from collections.abc import Mapping
 from itertools import islice
 
 from nextscale.assets.home.history.origins import Origin, content_hash_at, find_origin, origin_of
-from nextscale.assets.home.history.removed_packs import locate_remains
 from nextscale.assets.home.locate import Place
 from nextscale.assets.home.project import Project
 from nextscale.assets.partitions import SEPARATOR
@@ -35,8 +34,6 @@ def earlier_outputs(place: Place, project: Project, revisions: Mapping[str, str]
         revisions: the commits of the Hugging Face Hub models that the job will load.
     """
     asset = place.asset
-    if asset.group == "packing":
-        return _find_earlier_packs(place, project)
     if (
         asset.only_decides
         or asset.key in project.rebuild
@@ -77,22 +74,6 @@ def follows_updated_drop(place: Place, project: Project) -> bool:
             built, listed = (storage.modified(storage.join(one, MANIFEST)) for one in (outputs[0], listing))
             return built < listed
     return False
-
-
-def _find_earlier_packs(place: Place, project: Project) -> tuple[str, ...]:
-    """Return a stage's earlier packs with the same settings of the held-out split, if it has `min_held_out`.
-
-    Packing keeps their split. Without `min_held_out`, a hash of each document alone decides it.
-    """
-
-    def identify_split(origin: Origin | None) -> tuple[object, ...]:
-        packing = origin.settings.get("packing", {}) if origin else {}
-        return packing.get("min_held_out"), packing.get("held_out"), origin and origin.settings.get("seed")
-
-    wanted = identify_split(origin_of(place, project.recipe, project.home))
-    areas = [one.rpartition("/")[0] for one in (place.folder, locate_remains(place.folder)) if wanted[0]]
-    folders = (one for area in areas for one in list_other_outputs(area, place))
-    return tuple(one for one in folders if identify_split(find_origin(project, one)) == wanted)
 
 
 def list_nearby_partitions(place: Place, distance: int = _MAX_DROP_DISTANCE) -> list[str | None]:

@@ -32,6 +32,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import Family
 from nextscale.infra.outputs.manifest import Manifest, digest, find_manifest, fingerprint
+from nextscale.infra.outputs.splits import REASONS, TEST
 from nextscale.jobs.ingest.sources.discover import is_left_out, raw_asset
 
 if TYPE_CHECKING:
@@ -245,6 +246,10 @@ class Locator:
             if len(keys) > 1:
                 self._read_ahead(key, keys)
             found[key] = [self._require_finished(key, one) for one in keys]
+            if key in asset.tests_from:
+                found[key] = [pair for pair in found[key] if _has_test_records(find(pair[0]))]
+                if not found[key]:
+                    del found[key]
         recipe = self.project.recipe
         hashes = {key: [content for _, content in pairs] for key, pairs in found.items()}
         previous = None
@@ -302,7 +307,10 @@ class Locator:
         area = asset.folder(self.project.home, partition, "")
         if not (there := storage.list_folders(area)):
             return today
-        names = {one: fingerprint(asset.key, one, settings, hashes) for one in asset.earlier_versions}
+        names = {
+            one: fingerprint(asset.key, one, asset.omit_added(settings, one), asset.omit_added(hashes, one))
+            for one in asset.earlier_versions
+        }
         older = [
             replace(today, folder=storage.join(area, name), fingerprint=name, older=version)
             for version, name in names.items()
@@ -449,6 +457,10 @@ class Locator:
         if family not in self._listings:
             self._listings[family] = self.project.find_listings(family)
         return self._listings[family]
+
+
+def _has_test_records(manifest: Manifest | None) -> bool:
+    return manifest is not None and REASONS[TEST] in manifest.counts.rejected
 
 
 def locate(project: Project, drops: Drops, key: str, partition: str | None = None) -> Place:

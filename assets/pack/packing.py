@@ -6,6 +6,7 @@ reads the files one row group at a time, and keeps only running sums.
 
 from __future__ import annotations
 
+import re
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from typing import Any
@@ -18,7 +19,9 @@ import pyarrow.parquet as pq
 
 from nextscale.assets.checks import Check, Published, Verdict, no_problems
 from nextscale.assets.job_asset import JobAsset
+from nextscale.assets.selection import select
 from nextscale.assets.tokenize.tokens import TOKENIZER, tokens_read
+from nextscale.infra.families import SOURCE_SPECS
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import parse_id
 from nextscale.jobs.common.recipe import Recipe
@@ -32,13 +35,17 @@ PACKS, HELD_OUT = "data/packs-", "data/held-out-"
 TOLERANCE = 0.01
 """The amount by which a portion's fraction of the tokens may differ from the recipe's mixture."""
 
+_TRAINING_FOLDER = re.compile(r"checkpoints/[^/]+/[0-9a-f]{16}")
+
 _ROUNDING = 1e-9
 _MIX = np.uint64(0x9E3779B97F4A7C15)
 
 Values = npt.NDArray[Any]
 
 
-def assets(recipe: Recipe, stage: str, tokens: Sequence[JobAsset]) -> list[JobAsset]:
+def assets(
+    recipe: Recipe, stage: str, curated: Sequence[JobAsset], tokens: Sequence[JobAsset]
+) -> list[JobAsset]:
     """Return the asset that packs the tokenized documents of a training stage, as a list of one."""
     mixed = tokens_read(recipe, stage, tokens)
     scores = {
@@ -54,15 +61,24 @@ def assets(recipe: Recipe, stage: str, tokens: Sequence[JobAsset]) -> list[JobAs
     }
     composed = [_COMPOSED] if "tokens/in_context" in mixed else []
     names, leaves_out = list(recipe.stages), recipe.stages[stage].packing.min_held_out > 0
-    needs_earlier = leaves_out or _find_equal_packs(recipe, stage)
-    earlier = [f"packs/{name}" for name in names[: names.index(stage)][-1:] if needs_earlier]
+    needs_previous = leaves_out or _find_equal_packs(recipe, stage)
+    previous = [f"packs/{name}" for name in names[: names.index(stage)][-1:] if needs_previous]
+    earlier = [key for name in _list_chain(recipe, stage)[:-1] if (key := f"packs/{name}") not in previous]
+    behind = (
+        {one.key for one in select([*curated, *tokens], ",".join(f"+{key}" for key in mixed))}
+        if mixed
+        else set()
+    )
+    measured = [one.measuring_stage for one in SOURCE_SPECS.values() if one.measuring_stage in behind]
     return [
         JobAsset(
             key=f"packs/{stage}",
             group="packing",
             job="nextscale.jobs.pack.run:run",
             area=f"packs/{stage}",
-            inputs=(*mixed, TOKENIZER, *sorted(scores), *composed, *earlier),
+            inputs=(*mixed, TOKENIZER, *sorted(scores), *composed, *earlier, *previous, *measured),
+            tests_from=tuple(measured),
+            reads_sides=True,
             records_from=tuple(mixed),
             settings=lambda recipe, _: _settings(recipe, stage),
             description=f"The packed sequences that stage {stage} trains on, one per row.",
@@ -77,7 +93,8 @@ def assets(recipe: Recipe, stage: str, tokens: Sequence[JobAsset]) -> list[JobAs
                 *([EVERY_FAMILY] if leaves_out else []),
             ),
             thresholds={"packs_per_step": True, "packing": {"min_balance"}},
-            version="7",
+            version="8",
+            added={"8": (*earlier, *measured, "ancestors")},
         )
     ]
 
@@ -94,8 +111,26 @@ def _settings(recipe: Recipe, stage: str) -> PackSettings:
         packs_per_step=section.packs_per_step,
         forgotten=tuple(sorted(map(parse_id, recipe.forgotten))),
         rebalancing=find_rebalancing(recipe, stage),
+        ancestors=_list_ancestors(recipe, stage),
         same_as=_find_equal_packs(recipe, stage),
     )
+
+
+def _list_chain(recipe: Recipe, stage: str) -> list[str]:
+    """Return the stages up to `stage`. A resumed checkpoint replaces all stages before its own."""
+    chain: list[str] = []
+    for name in list(recipe.stages)[: list(recipe.stages).index(stage) + 1]:
+        chain = [name] if recipe.stages[name].resume_from else [*chain, name]
+    return chain
+
+
+def _list_ancestors(recipe: Recipe, stage: str) -> tuple[str, ...]:
+    """Return the trainings that a stage and the stages before it go on from, as folders in the home."""
+    found = [recipe.model.pretrained]
+    for name in _list_chain(recipe, stage):
+        own = recipe.stages[name]
+        found += [own.start_from, own.locate_resumed_run(f"checkpoints/{name}/new")]
+    return tuple(match[0] for one in found if (match := _TRAINING_FOLDER.search(one or "")))
 
 
 def _find_equal_packs(recipe: Recipe, stage: str) -> str | None:

@@ -6,6 +6,7 @@ from collections.abc import Mapping
 
 import dagster as dg
 
+from nextscale.assets.home.history.ancestor_packs import find_ancestor_packs
 from nextscale.assets.home.locate import find_drops, locate
 from nextscale.assets.home.pinned_listings import pin_listings
 from nextscale.assets.home.project import Project
@@ -59,6 +60,7 @@ def compare_packers(
         fingerprint=name,
         seed=project.recipe.seed,
         inputs=place.inputs,
+        ancestors=find_ancestor_packs(project, place),
         output=storage.join(project.home, PACKERS, pack.stage_name, name),
         settings=settings,
     )

@@ -37,6 +37,8 @@ TOKENIZER = "tokenizer/joint"
 
 _TEMPLATES = "dialogues now match chat templates whose markers end in a space or a think block"
 
+_COPIES = "copies of an image or a text are held out together, also across families"
+
 _UNHASHED_FOR_INTERLEAVED = {"tokens": {"min_psnr", "max_errored", "workers", "gpus_per_worker", "prefetch"}}
 _UNHASHED_FOR_IMAGES = {**_UNHASHED_FOR_INTERLEAVED, "max_frames": True}
 _UNHASHED_FOR_TEXTS = {"tokens": True, "context_mode": True, "read_again": True, "max_frames": True}
@@ -121,10 +123,10 @@ def _asset(recipe: Recipe, documents: JobAsset, levels: tuple[str, ...]) -> JobA
         "records_from": (documents.key,),
         "settings": _settings,
         "family": documents.family,
-        "version": "6",
+        "version": "8",
+        "corrections": {"8": _COPIES}
+        | ({"7": _TEMPLATES} if recipe.model.text_tokenizer != "builtin" else {}),
     }
-    if recipe.model.text_tokenizer != "builtin":
-        common |= {"version": "7", "corrections": {"7": _TEMPLATES}}
     if not documents.has_images:
         return JobAsset(
             inputs=(documents.key,),

@@ -52,7 +52,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
     before = [] if recipe.reinforcement.start_from else [f"training/{list(recipe.stages)[-1]}"]
     captioned = [CAPTIONED] if isinstance(recipe.reinforcement.prompts, CuratedCaptions) else []
     if captioned and before and recipe.stages[last := list(recipe.stages)[-1]].packing.min_held_out:
-        captioned.append(f"packs/{last}")  # Only the packs know which further images are held out.
+        captioned.append(f"packs/{last}")  # Stored fingerprints cover this input.
     inputs = (*before, "tokenizer/joint", "tokenizer/decoder", *captioned, *_semantic_encoder(recipe).inputs)
     rewards = _keep_training_rewards(recipe.reinforcement).rewards.items()
     judges = "; ".join(f"{name} is {identity(reward, recipe.vlm)}" for name, reward in rewards)
@@ -65,6 +65,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             inputs=inputs,
             settings=lambda recipe, _: _training_settings(recipe),
             description=f"The transformer after reinforcement learning (GRPO). Rewards: {judges}.",
+            reads_sides=True,
             checks=(REWARDED, RESUMABLE, *list_language_checks(recipe)),
             thresholds=_NOT_FINGERPRINTED,
             at_launch=("reinforcement", AT_LAUNCH),
@@ -100,6 +101,7 @@ def _comparison_assets(recipe: Recipe, inputs: tuple[str, ...]) -> list[JobAsset
             inputs=(TRAINING, *(key for key in inputs if key != "tokenizer/joint")),
             settings=lambda recipe, _: _comparison_settings(recipe),
             description="Every reward before and after reinforcement learning, on the same fresh seeds.",
+            reads_sides=True,
             checks=(NOT_WORSE,),
             thresholds={"training": _NOT_FINGERPRINTED},
             resources=Resources(gpus=GPUS[recipe.device], without_workers=True),

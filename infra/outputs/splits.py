@@ -22,6 +22,9 @@ OTHER = "other"
 REASONS = {TEST: "test_split", OTHER: "other_split"}
 """The rejection reasons for the splits that are left out."""
 
+TEST_COPY = "test_copy"
+"""The rejection reason for training data that has a copy in a test split."""
+
 
 def split_metadata(*splits: str | None) -> dict[str, str]:
     """Return the entry `split` for a document's metadata.

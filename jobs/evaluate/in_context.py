@@ -42,7 +42,7 @@ from nextscale.jobs.generate.batch_size import merge_units
 from nextscale.jobs.generate.device import job_device
 from nextscale.jobs.generate.generator import Generator, sample_seeds
 from nextscale.jobs.generate.output_files import images, png_bytes
-from nextscale.jobs.pack.inputs import _held_out_reasons
+from nextscale.jobs.pack.stored_sides import HeldOutKeys
 from nextscale.jobs.sample_data.scenes.truth import Truth
 from nextscale.jobs.sample_data.scenes.verify import verify
 from nextscale.model.scales import ScaleSchedule, nearest
@@ -88,7 +88,7 @@ def run(spec: JobSpec[InContextSettings], report: Reporter) -> Manifest:
         UserError: an input folder holds no model, or the model has diverged.
     """
     output, settings, stage = Output(spec.output), spec.settings, spec.asset.split("/")[1]
-    cases = _cases(only_input(spec, "in_context/composed"), settings, spec.seed)
+    cases = _cases(only_input(spec, "in_context/composed"), settings, spec.seed, spec.ancestors)
     folders = only_input(spec, f"training/{stage}"), only_input(spec, "tokenizer/decoder")
     load = cache(
         partial(
@@ -123,16 +123,16 @@ def run(spec: JobSpec[InContextSettings], report: Reporter) -> Manifest:
     return commit(spec, files, Counts(total=len(cases), kept=len(cases)), found)
 
 
-def _cases(folder: str, settings: InContextSettings, seed: int) -> list[_Case]:
+def _cases(folder: str, settings: InContextSettings, seed: int, packs: Sequence[str]) -> list[_Case]:
     """Select the held-out in-context edits to evaluate, each with a control that shows a different edit.
 
     No stage has trained on the result image of a selected query, either as an edit or as an example.
     """
     columns = ["sample_id", "status", "task", "instruction", "unit", "origin"]
     table = kept_rows(read_table(storage.join(folder, CATALOGUE), columns)).sort_by("sample_id")
-    origins = pa.ListArray.from_arrays(np.arange(len(table) + 1), table["origin"].combine_chunks())
+    keys = HeldOutKeys(packs, settings.held_out, seed)
     # The tars are sorted by sample id, which is a hash, so the first rows are a random sample from few tars.
-    held = table.filter(pa.array(_held_out_reasons(origins, settings.held_out, seed) > 0))[: settings.queries]
+    held = table.filter(keys.contain(table["origin"].to_numpy()))[: settings.queries]
     queries = held.to_pylist()
     pool = table.filter(pc.is_in(table["unit"], held["unit"].unique()))[:10_000].to_pylist()
     others = [_control(query, pool, seed) for query in queries]

@@ -31,9 +31,8 @@ from nextscale.jobs.curate.corrections.settings import captioned_folders
 from nextscale.jobs.curate.documents import caption_of
 from nextscale.jobs.curate.t2i.tar_offsets import PictureRef, documents_in
 from nextscale.jobs.evaluate.settings import MetricsSettings
-from nextscale.jobs.pack.inputs import _held_out_reasons
 from nextscale.jobs.pack.records import make_salt, shuffle_keys
-from nextscale.jobs.pack.scarce_families import read_held_out_origins
+from nextscale.jobs.pack.stored_sides import HeldOutKeys
 from nextscale.model.scales import ScaleSchedule
 
 _TOKENS = "tokens/t2i/"
@@ -91,8 +90,13 @@ def read_split(spec: JobSpec[MetricsSettings], report: Reporter) -> Split:
     """
     settings, salt = spec.settings, make_salt(spec.seed, "metrics")
     packs = [spec.inputs[f"packs/{stage}"][0] for stage in settings.trained_on]
-    further = [*read_held_out_origins(spec.inputs), *_read_validation_ids(captioned_folders(spec.inputs))]
-    rows = (_still_held_out(one, spec, further) for one in _rows(packs[:1], "reason", "held_out"))
+    # A later stage may hold out a smaller fraction, and see the other images in dialogues or edits.
+    keys = HeldOutKeys(spec.ancestors or packs, settings.held_out, spec.seed)
+    validation = np.fromiter(_read_validation_ids(captioned_folders(spec.inputs)), np.uint64)
+    rows = (
+        one.filter(keys.contain(ids := one["sample_id"].to_numpy()) | np.isin(ids, validation))
+        for one in _rows(packs[:1], "reason", "held_out")
+    )
     held_out, _ = _sample_rows(rows, settings.metrics.samples, salt)
     most = max(settings.metrics.searched, settings.metrics.samples)
     stages = [_sample_rows(_rows([folder], "status", "kept"), most, salt) for folder in packs]
@@ -121,16 +125,6 @@ def _read_validation_ids(folders: Sequence[str]) -> Iterator[int]:
         rows = read_table(storage.join(folder, CATALOGUE), ["sample_id", SPLIT])
         if SPLIT in rows.column_names:
             yield from rows.filter(pc.equal(rows[SPLIT], VALIDATION))["sample_id"].to_pylist()
-
-
-def _still_held_out(rows: pa.Table, spec: JobSpec[MetricsSettings], further: Sequence[int]) -> pa.Table:
-    """Keep only the rows that every stage of the model holds out.
-
-    A later stage may hold out a smaller fraction, and see the other images in dialogues or edits.
-    `further` are the sample ids that all stages hold out besides that fraction.
-    """
-    origins = pa.ListArray.from_arrays(np.arange(len(rows) + 1), rows["sample_id"].combine_chunks())
-    return rows.filter(_held_out_reasons(origins, spec.settings.held_out, spec.seed, further) > 0)
 
 
 def _sample_rows(tables: Iterable[pa.Table], most: int, salt: int) -> tuple[dict[str, str], int]:

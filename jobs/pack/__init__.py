@@ -3,7 +3,8 @@
 Read `run.py` first, and then `plan.py`; `packers.py` has the packing algorithms. The job is a distributed
 shuffle in six steps: `scatter`, `measure`, `assign` and `catalogue` plan with a few numbers per document, and
 `split` and `write` then move the token rows. Each step consists of work units that are retried alone.
-A large packing on an object store also runs `regroup` before `write`.
+Before them, `sides.py` chooses the held-out documents. A large packing on an object store also runs `regroup`
+before `write`.
 
 Terms:
 

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from typing import TypeVar
 
@@ -16,8 +17,8 @@ import pyarrow.parquet as pq
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import CATALOGUE
-from nextscale.infra.outputs.manifest import _read_manifests
-from nextscale.infra.outputs.splits import NEAR_VALIDATION, SPLIT, VALIDATION
+from nextscale.infra.outputs.manifest import FileEntry, _read_manifests, read_table
+from nextscale.infra.outputs.splits import NEAR_VALIDATION, TRAIN, VALIDATION
 from nextscale.jobs.common.formats.schemas import (
     TOKENS_SCHEMA,
     lacking_columns,
@@ -25,6 +26,8 @@ from nextscale.jobs.common.formats.schemas import (
     read_token_columns,
 )
 from nextscale.jobs.common.formats.token_readers import damage_named
+from nextscale.jobs.curate.content_index import ContentIndex
+from nextscale.jobs.pack.contents import Documents, read_contents
 from nextscale.jobs.pack.plugin_scores import StoredScores, with_scores
 from nextscale.jobs.pack.portions import NONE, Mixture
 from nextscale.jobs.pack.records import (
@@ -33,11 +36,10 @@ from nextscale.jobs.pack.records import (
     HELD_OUT,
     NEAR_HELD_OUT,
     NOT_SELECTED,
-    Keys,
+    TEST_COPY,
     Records,
-    make_salt,
-    shuffle_keys,
 )
+from nextscale.jobs.pack.stored_sides import FURTHER
 
 T = TypeVar("T")
 
@@ -119,16 +121,12 @@ def group(things: Iterable[T], size: Callable[[T], int], limit: int) -> list[tup
 
 @dataclass(frozen=True)
 class Choice:
-    """The rules that select and hold out a stage's documents, and whether they are packed as dialogues."""
+    """The rules that select a stage's documents, and whether they are packed as dialogues."""
 
     mixture: Mixture
     seed: int
-    held_out: float = 0.0
-    """The fraction of the documents to hold out for validation."""
     dialogue: bool = False
     """Whether documents are packed with the chat template, which makes them longer."""
-    held_out_origins: tuple[int, ...] = ()
-    """The origins to hold out in addition to the fraction `held_out`."""
 
     @property
     def sizes(self) -> tuple[str, str]:
@@ -136,8 +134,71 @@ class Choice:
         return ("dialogue_tokens", "dialogue_pairs") if self.dialogue else ("tokens", "pairs")
 
 
-def read_documents(file: TokenFile, choice: Choice) -> tuple[Records, pa.Schema]:
-    """Read a token file's documents as `DOCUMENT` records, without their tokens, and return its schema too.
+@dataclass(frozen=True)
+class Sides:
+    """The files that say which documents of a stage are not trained on; see `sides.py`."""
+
+    folder: str
+    held_out: FileEntry
+    """The file of the held-out targets in `folder`."""
+    tests: str | None
+    """The URI of the contents of the test records, if there are any."""
+    is_signed: bool
+    """Whether all token files list their images and texts."""
+
+    def load(self) -> SideIndex:
+        """Read and index the files."""
+        held_out = read_table(storage.join(self.folder, self.held_out.path))
+        return SideIndex(held_out, ContentIndex(read_table(self.tests)) if self.tests else None)
+
+
+class SideIndex:
+    """An index of the held-out targets and the test records, which gives each document its side."""
+
+    def __init__(self, held_out: pa.Table, tests: ContentIndex | None) -> None:
+        self._targets, self._tests = ContentIndex(held_out), tests
+        self._leads, firsts = np.unique(held_out["lead"].to_numpy(), return_index=True)
+        self._is_further = held_out["draw"].to_numpy()[firsts] == FURTHER
+
+    def find_reasons(self, documents: Documents) -> npt.NDArray[np.uint8]:
+        """Return the code of the reason why each document is not trained on, or 0."""
+        reasons, rows = np.zeros(len(documents.leads_N), np.uint8), documents.contents["row"].to_numpy()
+        reasons[documents.in_split(VALIDATION, NEAR_VALIDATION)] = NEAR_HELD_OUT
+        reasons[rows[self._targets.match(documents.contents)[1]]] = NEAR_HELD_OUT
+        if self._tests:
+            reasons[rows[self._tests.match(documents.contents)[1]]] = TEST_COPY
+        if len(self._leads):
+            places = np.searchsorted(self._leads, documents.leads_N).clip(max=len(self._leads) - 1)
+            # A copy of a validation record does not join its dataset's validation split.
+            may_join = ~documents.in_split(TRAIN, NEAR_VALIDATION)
+            may_join |= documents.in_split(TRAIN) & self._is_further[places]
+            reasons[(self._leads[places] == documents.leads_N) & may_join] = HELD_OUT
+        return reasons
+
+
+@dataclass(frozen=True)
+class FileDocuments:
+    """The documents of a token file as `DOCUMENT` records, with the file's schema."""
+
+    records: Records
+    schema: pa.Schema
+    documents: Documents
+
+
+@contextmanager
+def open_tokens(file: TokenFile) -> Iterator[tuple[pq.ParquetFile, Documents]]:
+    """Open a token file, and read the contents of its documents.
+
+    Raises:
+        UserError: the file is damaged, or is from a newer release.
+    """
+    with storage.open_input(file.uri) as stream, damage_named("the token file", file.uri):
+        parquet = pq.ParquetFile(stream)
+        yield parquet, read_contents(parquet, file.uri)
+
+
+def read_documents(file: TokenFile, choice: Choice, sides: SideIndex) -> FileDocuments:
+    """Read a token file's documents without their tokens.
 
     Documents that are held out or that no portion selects are marked with a rejection reason.
 
@@ -145,13 +206,11 @@ def read_documents(file: TokenFile, choice: Choice) -> tuple[Records, pa.Schema]
         UserError: the file is damaged, is from a newer release, has an unknown family, or is in an old format
             that lacks a column that the stage needs.
     """
-    with storage.open_input(file.uri) as stream, damage_named("the token file", file.uri):
-        parquet = pq.ParquetFile(stream)
+    with open_tokens(file) as (parquet, documents):
         schema = parquet.schema_arrow
-        names = [*choice.mixture.columns, "origins", *choice.sizes]
+        names = [*choice.mixture.columns, *choice.sizes]
         expected = [TOKENS_SCHEMA.field(name) for name in names]
         table = read_token_columns(parquet, names, file.uri)
-        splits = read_splits(parquet)
         _require_columns(table, schema, choice, file.uri)
         table = table.cast(pa.schema([f.with_nullable(f.name in _MAY_BE_NULL) for f in expected]))
     file.check_rows(len(table))
@@ -165,16 +224,9 @@ def read_documents(file: TokenFile, choice: Choice) -> tuple[Records, pa.Schema]
     table = with_scores(table, choice.mixture, file.scores)
     portion = choice.mixture.assign(table, read_provenance(schema).get("level"), choice.seed)
     made["portion"] = portion.astype(np.uint8)
-    origins = table["origins"].combine_chunks()
-    made["reason"] = _held_out_reasons(origins, choice.held_out, choice.seed, choice.held_out_origins, splits)
+    made["reason"] = sides.find_reasons(documents)
     made["reason"][portion == NONE] = NOT_SELECTED
-    return made, schema
-
-
-def read_splits(parquet: pq.ParquetFile) -> pa.ChunkedArray | None:
-    """Read the column `split` of a token file, or return None if no document in it has a split."""
-    has_splits = SPLIT in parquet.schema_arrow.names
-    return parquet.read(columns=[SPLIT], use_threads=False)[SPLIT] if has_splits else None
+    return FileDocuments(made, schema, documents)
 
 
 def _require_columns(table: pa.Table, schema: pa.Schema, choice: Choice, uri: str) -> None:
@@ -186,42 +238,3 @@ def _require_columns(table: pa.Table, schema: pa.Schema, choice: Choice, uri: st
         fix = "Extract them again with `nextscale run --rebuild 'tokens/*'`, or remove that from the stage"
         what = f"these tokens lack the column {lacking[0]} and cannot {needs[lacking[0]]}"
         raise UserError(what, uri, fix)
-
-
-def held_out_keys(origins: Keys, seed: int) -> Keys:
-    """Return a hash of each origin. The origins with the lowest hashes are held out."""
-    return shuffle_keys(origins, make_salt(seed, "held out"))
-
-
-def _held_out_reasons(
-    origins: pa.ListArray,
-    share: float,
-    seed: int,
-    also: Sequence[int] = (),
-    splits: pa.ChunkedArray | pa.Array | None = None,
-) -> npt.NDArray[np.uint8]:
-    """Decide which documents are held out, and return a reason code for each (0: not held out).
-
-    A document's origins are the source records that it contains, and a fraction `share` of all origins is
-    held out. A document is `held_out` if its last origin, the one that the model learns to produce, is held
-    out. It is `near_held_out` if only another of its origins is. The decision depends only on a hash of the
-    origin, so it is the same in every stage and after data is added. The origins in `also` are held out too.
-
-    If a document has a value in `splits`, that value replaces the hash: its dataset has a validation split.
-    """
-    owner = pc.list_parent_indices(origins).to_numpy()
-    flat = origins.flatten().to_numpy()
-    drawn = held_out_keys(flat, seed) / 2.0**64 < share
-    if splits is not None:
-        drawn &= splits.is_null().to_numpy(zero_copy_only=False)[owner]
-    drawn |= np.isin(flat, np.array(also, np.uint64))
-    teaches = np.zeros(len(origins), bool)
-    teaches[owner] = drawn  # of several origins, the last one overwrites the others
-    reasons = np.zeros(len(origins), np.uint8)
-    reasons[owner[drawn]] = NEAR_HELD_OUT
-    reasons[teaches] = HELD_OUT
-    for split, reason in (
-        ((NEAR_VALIDATION, NEAR_HELD_OUT), (VALIDATION, HELD_OUT)) if splits is not None else ()
-    ):
-        reasons[pc.equal(splits, split).fill_null(False).to_numpy(zero_copy_only=False)] = reason
-    return reasons

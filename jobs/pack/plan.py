@@ -2,6 +2,7 @@
 
 Planning runs these steps:
 
+- `sides.py` chooses the held-out documents.
 - `scatter` divides the documents of the token files into windows.
 - `measure` sorts each window and rejects the documents that cannot be packed.
 - The mixture's weights determine how much of each portion is used.
@@ -16,7 +17,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 
 import numpy as np
@@ -24,12 +25,12 @@ import pyarrow as pa
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import Resources
-from nextscale.infra.outputs.manifest import Output, Receipt
+from nextscale.infra.outputs.manifest import Output, Receipt, read_manifest
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.pack.assign import _STEP, FILES, FORGOTTEN, assign
 from nextscale.jobs.pack.catalogue import list_documents
 from nextscale.jobs.pack.exchange import publish_chunks, work_file
-from nextscale.jobs.pack.inputs import Choice, TokenFile, group
+from nextscale.jobs.pack.inputs import Choice, Sides, TokenFile, group
 from nextscale.jobs.pack.measure import measure
 from nextscale.jobs.pack.mixture import (
     Cut,
@@ -44,9 +45,11 @@ from nextscale.jobs.pack.mixture import (
 from nextscale.jobs.pack.packers import Limits
 from nextscale.jobs.pack.portions import Mixture
 from nextscale.jobs.pack.records import Cost, Ints
-from nextscale.jobs.pack.scarce_families import ScarceFamilies
+from nextscale.jobs.pack.scarce_families import find_left_out, read_small_families
 from nextscale.jobs.pack.scatter import UNIT_DOCUMENTS, scatter
+from nextscale.jobs.pack.settings import LEFT_OUT as FAMILIES_LEFT_OUT
 from nextscale.jobs.pack.settings import Packing, Rebalancing, Usage
+from nextscale.jobs.pack.sides import Precedents, SideChooser
 from nextscale.jobs.pack.split import FIRST_PACKS, UNIT_BYTES
 from nextscale.jobs.pack.steps import Context, Steps
 
@@ -86,17 +89,15 @@ class Request:
     """The text tokenizer whose chat markers turn documents into dialogues, or None to pack them unchanged."""
     place: str = "packing"
     """The name by which error messages refer to this packing."""
-    scarce: ScarceFamilies = field(default_factory=ScarceFamilies)
-    """The result of `packing.min_held_out`. The families that it leaves out are not in `mixture`."""
+    precedents: Precedents = field(default_factory=Precedents)
     rebalancing: Rebalancing | None = None
     stage: str = ""
     """The stage's name, which chooses the subset of the documents if there is a `packing.max_packs`."""
 
     @property
     def choice(self) -> Choice:
-        """The rules that select and hold out the documents to pack."""
-        is_dialogue = self.dialogue is not None
-        return Choice(self.mixture, self.seed, self.packing.held_out, is_dialogue, self.scarce.origins)
+        """The rules that select the documents to pack."""
+        return Choice(self.mixture, self.seed, self.dialogue is not None)
 
     @property
     def most_copies(self) -> int:
@@ -126,10 +127,41 @@ class Plan:
     held_out_packs: int
     scattered: list[Receipt]
     listed: list[Receipt]
+    sides: Sides
+    left_out: Mapping[str, str]
+    """The reason why `packing.min_held_out` has left a family out of the mixture, by family."""
     usage: Usage | None = None
     """How the packs use each portion, if the request has `rebalancing`."""
     capped: float = 0
     """The fraction of the mixture's tokens that `packing.max_packs` leaves out."""
+
+
+def choose_sides(request: Request, steps: Steps) -> tuple[Request, Sides, dict[str, str]]:
+    """Choose the held-out documents, and apply `packing.min_held_out`.
+
+    Returns:
+        The request without the families that are left out, the sides, and the reason for each such family.
+
+    Raises:
+        UserError: no family is left.
+    """
+    packing, choice, precedents = request.packing, request.choice, request.precedents
+    units = group(request.files, lambda file: file.rows, UNIT_DOCUMENTS)
+    if not packing.min_held_out:
+        return request, SideChooser(steps, units, packing, request.seed, precedents).choose(), {}
+    small = read_small_families(request.files, request.documents, choice, packing.max_tokens)
+    sides = SideChooser(steps, units, packing, request.seed, precedents, small).choose()
+    earlier: dict[str, str] | None = {} if precedents.packs else None
+    for packs in precedents.earlier_stages[-1:]:
+        earlier = read_manifest(packs).metadata.get(FAMILIES_LEFT_OUT, {})
+    left_out = find_left_out(small, request.documents, choice, sides, packing.max_tokens, earlier)
+    mixture = request.mixture
+    weights = {name: one for name, one in mixture.weights.items() if mixture[name].family not in left_out}
+    if not weights:
+        reasons = "; ".join(f"{family}: {why}" for family, why in left_out.items())
+        fix = "Add data. To hold nothing out, set each stage's packing.min_held_out and packing.held_out to 0"
+        raise UserError(f"no family is left to train on ({reasons})", request.place, fix)
+    return replace(request, mixture=replace(mixture, weights=weights)), sides, left_out
 
 
 def make_plan(request: Request, output: Output, report: Reporter, resources: Resources) -> Plan:
@@ -140,6 +172,7 @@ def make_plan(request: Request, output: Output, report: Reporter, resources: Res
             packs.
     """
     packing, steps = request.packing, Steps(output, report, resources)
+    request, sides, left_out = choose_sides(request, steps)
     units = group(request.files, lambda file: file.rows, UNIT_DOCUMENTS)
     groups = group(request.files, lambda file: file.bytes, UNIT_BYTES)
     windows = range(max(1, -(-request.most_copies // WINDOW_DOCUMENTS)))
@@ -160,7 +193,9 @@ def make_plan(request: Request, output: Output, report: Reporter, resources: Res
     schema = pa.schema([("label", pa.string()), ("group", pa.int64())])
     output.publish_table(work_file(FILES), pa.Table.from_pylist(rows, schema=schema))
     publish_chunks(output, FORGOTTEN, [np.array(request.forgotten, "<u8").tobytes()])
-    scattered = steps.do("scatter", units, partial(scatter, context=context, choice=request.choice))
+    scattered = steps.do(
+        "scatter", units, partial(scatter, context=context, choice=request.choice, sides=sides)
+    )
     limits = _limits(request, scattered)
     # A document beyond `own` gets a pack of its own, and a document beyond `most` is not packed at all.
     own = Limits(limits.tokens, np.inf if packing.packer == "fixed_length" else limits.cost)
@@ -173,7 +208,7 @@ def make_plan(request: Request, output: Output, report: Reporter, resources: Res
         limits=own,
         packer=packing.packer,
         cuts=cuts,
-        held_out_windows=_held_out_windows(packing.held_out, scattered, len(windows)),
+        held_out_windows=_held_out_windows(scattered, len(windows)),
     )
     assigned = steps.do(_STEP, windows, work)
     packs = [receipt.metadata["packs"] for receipt in assigned]
@@ -183,7 +218,19 @@ def make_plan(request: Request, output: Output, report: Reporter, resources: Res
         raise UserError(f"{first_packs[-1]} packs are too many to number", request.place, "Raise max_tokens")
     publish_chunks(output, FIRST_PACKS, [first_packs.astype("<i8").tobytes()])
     listed = steps.do("catalogue", windows, partial(list_documents, context=context, first_packs=first_packs))
-    return Plan(context, limits, groups, sum(packs), sum(held_out_packs), scattered, listed, usage, capped)
+    return Plan(
+        context,
+        limits,
+        groups,
+        sum(packs),
+        sum(held_out_packs),
+        scattered,
+        listed,
+        sides,
+        left_out,
+        usage,
+        capped,
+    )
 
 
 def _limits(request: Request, scattered: Sequence[Receipt]) -> Limits:
@@ -243,15 +290,12 @@ def _cuts(
     return cuts, usage, 1 - sum(capped.values()) / sum(wanted.values())
 
 
-def _held_out_windows(share: float, scattered: Sequence[Receipt], windows: int) -> int:
+def _held_out_windows(scattered: Sequence[Receipt], windows: int) -> int:
     """Return how many windows (random subsets of the documents) should pack their held-out documents.
 
     Together, these windows hold about `HELD_OUT_DOCUMENTS` held-out documents.
     """
-    by_hash = (receipt for receipt in scattered if "held_out" not in receipt.metadata)
-    portions = (portion for receipt in by_hash for portion in receipt.metadata["portions"].values())
-    counted = sum(receipt.metadata.get("held_out", 0) for receipt in scattered)
-    in_each: float = (counted + share * sum(portion["documents"] for portion in portions)) / windows
+    in_each: float = sum(receipt.metadata["held_out"] for receipt in scattered) / windows
     return math.ceil(HELD_OUT_DOCUMENTS / max(1, in_each))
 
 

@@ -59,10 +59,12 @@ REASONS = (
     "held_out",
     "near_held_out",
     "not_selected",
+    "test_copy",
 )
 """The reasons why a document may be in no training pack. The empty first entry means that it is packed."""
 
 HELD_OUT, NEAR_HELD_OUT, NOT_SELECTED = map(REASONS.index, ("held_out", "near_held_out", "not_selected"))
+TEST_COPY = REASONS.index("test_copy")
 
 
 def join(parts: Iterable[Records], dtype: np.dtype[Any]) -> Records:

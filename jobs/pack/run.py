@@ -10,13 +10,13 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
-from dataclasses import replace
 from functools import partial
 from typing import Any
 
 import pyarrow as pa
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.families import SOURCE_SPECS
 from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.outputs.catalogue import Counts
@@ -35,11 +35,12 @@ from nextscale.jobs.pack.plan import Plan, Request, make_plan
 from nextscale.jobs.pack.portions import Mixture
 from nextscale.jobs.pack.records import Cost
 from nextscale.jobs.pack.regroup import plan_shuffle
-from nextscale.jobs.pack.scarce_families import ScarceFamilies, find_scarce_families
-from nextscale.jobs.pack.settings import _COMPOSED, CAPPED, USAGE, PackSettings
+from nextscale.jobs.pack.settings import _COMPOSED, CAPPED, LEFT_OUT, USAGE, PackSettings
 from nextscale.jobs.pack.show import pack_fill, packer_bars
+from nextscale.jobs.pack.sides import Precedents
 from nextscale.jobs.pack.split import split
 from nextscale.jobs.pack.steps import Steps, receipt
+from nextscale.jobs.pack.stored_sides import IS_SIGNED
 from nextscale.jobs.pack.write import bucket_packs, write
 from nextscale.model.transformer.sequence.cost import CostModel
 
@@ -62,7 +63,7 @@ def run(spec: JobSpec[PackSettings], report: Reporter) -> Manifest:
             from different tokenizers.
     """
     output = Output(spec.output)
-    if spec.settings.same_as:
+    if spec.settings.same_as and not spec.settings.ancestors:
         return _link_packs(spec, only_input(spec, spec.settings.same_as), report)
     try:
         whole = output.receipts().get(_ALL) or output.finish_unit(_pack(spec, output, report))
@@ -100,7 +101,7 @@ def _link_packs(spec: JobSpec[PackSettings], folder: str, report: Reporter) -> M
 
 
 def make_request(
-    settings: PackSettings, inputs: Mapping[str, Sequence[str]], seed: int, history: Sequence[str] = ()
+    settings: PackSettings, inputs: Mapping[str, Sequence[str]], seed: int, ancestors: Sequence[str] = ()
 ) -> Request:
     """Build the planning `Request` for a stage, with the cost model of the recipe's transformer.
 
@@ -108,14 +109,14 @@ def make_request(
         settings: the stage's packing settings.
         inputs: the input folders of `packs/<stage>`, keyed by asset.
         seed: the recipe's seed.
-        history: the folders of the stage's earlier packs, whose held-out split stays.
+        ancestors: the folders of the packs behind `settings.ancestors`.
     """
     scores = [folder for name in sorted(inputs) if score_name(name) for folder in inputs[name]]
-    earlier = [name for name in inputs if name.startswith("packs/")]
-    tokens = [
-        key for key in sorted(inputs) if key not in (TOKENIZER, _COMPOSED, *earlier) and not score_name(key)
-    ]
-    folders = [folder for name in tokens for folder in inputs[name]]
+    earlier = [folder for name, some in inputs.items() if name.startswith("packs/") for folder in some]
+    if any(one.split("/")[1] == settings.stage_name for one in settings.ancestors):
+        earlier = []  # The model goes on from a checkpoint, so it never reads today's packs of those stages.
+    measured = [folder for one in SOURCE_SPECS.values() for folder in inputs.get(one.measuring_stage, ())]
+    folders = [folder for name in sorted(inputs) if name.startswith("tokens/") for folder in inputs[name]]
     files, documents = find_files(folders, scores), count_documents(folders)
     (tokenizer,) = inputs[TOKENIZER]
     text = load_text(settings.model.text_tokenizer)
@@ -126,7 +127,7 @@ def make_request(
     weights = {name: weight for name, weight in settings.mixture.items() if weight > 0}
     keys = [key for key in inputs if key.startswith("tokens/") and key not in ("tokens/t2i", "tokens/text")]
     derived = [folder for key in keys for folder in inputs[key]]
-    request = Request(
+    return Request(
         files=files,
         documents=documents,
         packing=settings.packing,
@@ -136,40 +137,15 @@ def make_request(
         forgotten=with_composed(with_derived(settings.forgotten, derived), inputs.get(_COMPOSED, ())),
         dialogue=settings.model.text_tokenizer if settings.dialogue else None,
         place=f"packing of stage {settings.stage_name!r}",
+        precedents=Precedents(earlier, ancestors, measured),
         rebalancing=settings.rebalancing,
         stage=settings.stage_name,
     )
-    if not settings.packing.min_held_out:
-        return request
-    return _leave_out_scarce_families(request, inputs[earlier[0]][0] if earlier else None, history)
-
-
-def _leave_out_scarce_families(
-    request: Request, earlier_packs: str | None, history: Sequence[str]
-) -> Request:
-    """Apply `packing.min_held_out` to a request, given the folder of the previous stage's packs.
-
-    Raises:
-        UserError: no family is left.
-    """
-    earlier = ScarceFamilies.from_metadata(read_manifest(earlier_packs).metadata) if earlier_packs else None
-    scarce = find_scarce_families(
-        request.files, request.documents, request.choice, request.packing, earlier, history
-    )
-    mixture = request.mixture
-    weights = {
-        name: one for name, one in mixture.weights.items() if mixture[name].family not in scarce.left_out
-    }
-    if not weights:
-        reasons = "; ".join(f"{family}: {why}" for family, why in scarce.left_out.items())
-        fix = "Add data. To hold nothing out, set each stage's packing.min_held_out and packing.held_out to 0"
-        raise UserError(f"no family is left to train on ({reasons})", request.place, fix)
-    return replace(request, mixture=replace(mixture, weights=weights), scarce=scarce)
 
 
 def _pack(spec: JobSpec[PackSettings], output: Output, report: Reporter) -> Receipt:
     """Run all packing steps, and return a receipt that lists all output files."""
-    request = make_request(spec.settings, spec.inputs, spec.seed, spec.earlier)
+    request = make_request(spec.settings, spec.inputs, spec.seed, spec.ancestors)
     plan = make_plan(request, output, report, spec.resources)
     schema = _schema(plan, spec)
     counts = sum((listed.counts for listed in plan.listed), Counts())
@@ -194,12 +170,17 @@ def _pack(spec: JobSpec[PackSettings], output: Output, report: Reporter) -> Rece
     )
     written = steps.do("packs", range(buckets), writing)
     packs = [entry for one in written for entry in one.files]
-    files = [*(entry for one in plan.listed for entry in one.files), *packs]
+    files = [
+        *(entry for one in (*plan.listed, *plan.scattered) for entry in one.files),
+        plan.sides.held_out,
+        *packs,
+    ]
     figures = _figures(plan, spec, output, report) | {
         "held_out_packs": sum(entry.rows for entry in packs if entry.path.startswith("data/held-out-")),
         "bytes": sum(entry.bytes for entry in packs),
+        IS_SIGNED: plan.sides.is_signed,
     }
-    figures |= request.scarce.to_metadata() if request.packing.min_held_out else {}
+    figures |= {LEFT_OUT: dict(plan.left_out)} if request.packing.min_held_out else {}
     figures |= {USAGE: plan.usage.model_dump()} if plan.usage else {}
     figures |= {CAPPED: plan.capped} if plan.capped else {}
     return receipt(_ALL, *files, counts=counts, **figures)

@@ -1,183 +1,147 @@
 """Apply `packing.min_held_out`: hold out enough documents of a small family, or leave the family out.
 
-Documents are held out by a hash of their *origins*, the source records that they contain. A family with few
-origins, such as the clips of five videos, may get no held-out document that way. Further origins are then
-held out, in the order of the same hash. They apply to all families, because families can share images.
-
-The choice depends on the other documents, so a stage's earlier packs bind it: their further origins stay held
-out, and no document that they gave to training becomes held out.
+A family with few leads, such as the clips of five videos, may get no held-out document by the hash. Further
+leads are then held out, in the order of the same hash, and with their copies in all families.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
-from typing import Any, Self
+from dataclasses import dataclass
 
 import numpy as np
 import pyarrow as pa
-import pyarrow.compute as pc
-import pyarrow.parquet as pq
 
-from nextscale.infra.files import storage
-from nextscale.infra.outputs.document import format_id, parse_id
-from nextscale.infra.outputs.manifest import read_manifest, read_table
-from nextscale.infra.outputs.splits import SPLIT, VALIDATION
+from nextscale.infra.outputs.splits import VALIDATION
 from nextscale.jobs.common.formats.schemas import read_token_columns
-from nextscale.jobs.common.formats.token_readers import damage_named
-from nextscale.jobs.pack.inputs import Choice, TokenFile, _held_out_reasons, held_out_keys, read_splits
-from nextscale.jobs.pack.records import HELD_OUT
-from nextscale.jobs.pack.settings import LEFT_OUT, Packing
+from nextscale.jobs.pack.contents import draw_fractions
+from nextscale.jobs.pack.find_copies import Drawing, number_documents
+from nextscale.jobs.pack.inputs import Choice, Sides, TokenFile, open_tokens, read_documents
+from nextscale.jobs.pack.records import HELD_OUT, NOT_SELECTED, Keys
 
 _MAX_DOCUMENTS = 100_000
-"""The number of documents above which a family is assumed to have enough, so its origins are not read."""
+"""The number of documents above which a family is assumed to have enough, so its leads are not read."""
 
-_ORIGINS = "held_out_origins"
+_MAX_RESERVES = 1024
+"""The number of a family's leads that are searched for copies, and from which further leads are chosen."""
 
 
 @dataclass(frozen=True)
-class ScarceFamilies:
-    """The further origins that a stage holds out, and the families that it does not train on."""
+class SmallFamily:
+    """The documents of a small family that fit into a pack."""
 
-    origins: tuple[int, ...] = ()
-    left_out: Mapping[str, str] = field(default_factory=dict)
-    """The reason why each family is left out of the mixture, by family."""
+    files: Sequence[TokenFile]
+    leads: Mapping[int, int]
+    """The lead of each document, by its number from `number_documents`."""
+    has_validation: bool
+    is_signed: bool
 
-    def to_metadata(self) -> dict[str, Any]:
-        """Return the entries for the manifest of the packs."""
-        return {_ORIGINS: list(map(format_id, self.origins)), LEFT_OUT: dict(self.left_out)}
-
-    @classmethod
-    def from_metadata(cls, metadata: Mapping[str, Any]) -> Self:
-        """Read the entries of `to_metadata`. Packs without `min_held_out` have none."""
-        return cls(tuple(map(parse_id, metadata.get(_ORIGINS, ()))), metadata.get(LEFT_OUT, {}))
-
-
-def read_held_out_origins(inputs: Mapping[str, Sequence[str]]) -> tuple[int, ...]:
-    """Return the further origins that all packs among a job's inputs hold out."""
-    folders = [folder for key, some in inputs.items() if key.startswith("packs/") for folder in some]
-    found = [set(ScarceFamilies.from_metadata(read_manifest(one).metadata).origins) for one in folders]
-    return tuple(sorted(set.intersection(*found))) if found else ()
+    def list_reserves(self, drawing: Drawing) -> list[int]:
+        """Return the leads that may be held out further, in order. A validation split needs none."""
+        if self.has_validation or (self.is_signed and not drawing.draws_signed):
+            return []
+        leads = np.unique(np.fromiter(self.leads.values(), np.uint64))
+        return list(leads[np.argsort(draw_fractions(leads, drawing.seed))][:_MAX_RESERVES].tolist())
 
 
-def find_scarce_families(
-    files: Sequence[TokenFile],
-    documents: Mapping[str, int],
-    choice: Choice,
-    packing: Packing,
-    earlier: ScarceFamilies | None,
-    history: Sequence[str] = (),
-) -> ScarceFamilies:
-    """Choose the further origins to hold out, and the families of the mixture to leave out.
+def read_small_families(
+    files: Sequence[TokenFile], documents: Mapping[str, int], choice: Choice, max_tokens: int
+) -> dict[str, SmallFamily]:
+    """Read the families of the mixture that have documents, but at most `_MAX_DOCUMENTS`."""
+    found = {}
+    for family in (one for one in _list_families(choice) if 0 < documents.get(one, 0) <= _MAX_DOCUMENTS):
+        own = [file for file in files if file.family == family]
+        leads, has_validation, is_signed = dict[int, int](), False, False
+        for file in own:
+            with open_tokens(file) as (parquet, listed):
+                sizes = read_token_columns(parquet, choice.sizes[:1], file.uri)[0].fill_null(0).to_numpy()
+            rows = np.flatnonzero(sizes <= max_tokens)
+            leads.update(
+                zip(number_documents(file, rows).tolist(), listed.leads_N[rows].tolist(), strict=True)
+            )
+            has_validation |= bool(listed.in_split(VALIDATION)[rows].any())
+            is_signed |= listed.is_signed
+        found[family] = SmallFamily(own, leads, has_validation, is_signed)
+    return found
+
+
+def choose_further_leads(
+    small: Mapping[str, SmallFamily],
+    drawing: Drawing,
+    wanted: int,
+    chosen: Keys,
+    links: pa.Table,
+    trained: Keys,
+) -> Keys:
+    """Return further leads to hold out, until `wanted` documents of each small family are held out.
+
+    A lead is skipped if less than half of the family's documents would be left for training.
 
     Args:
-        files: the stage's token files.
-        documents: the number of documents of each family in those files.
-        earlier: the result for the previous stage, if there is one. Its origins are kept and none is added,
-            because that stage has trained on all other documents.
-        history: the folders of the packs that this stage has made from earlier data.
+        chosen: the leads that are held out already.
+        links: the `LINKS` of those leads and of the families' reserves.
+        trained: the leads that must not be held out.
     """
-    families = dict.fromkeys(str(choice.mixture[name].family) for name in choice.mixture.weights)
-    left_out = {one: "curation kept none of its records" for one in families if not documents.get(one)}
-    small = {
-        family: _read_origins(files, family, choice.sizes[0], packing.max_tokens)
-        for family in families
-        if 0 < documents.get(family, 0) <= _MAX_DOCUMENTS
-    }
-    trained = set() if earlier else _find_trained_origins(history, [own for own, _ in small.values()])
-    before = (ScarceFamilies.from_metadata(read_manifest(one).metadata).origins for one in history)
-    origins = list(earlier.origins) if earlier else sorted(set[int]().union(*before) - trained)
-    for table, splits in () if earlier else small.values():
-        origins += _choose_origins(
-            table["origins"].combine_chunks(), splits, choice, packing.min_held_out, origins, trained
+    numbers = np.array([number for one in small.values() for number in one.leads], np.uint64)
+    links = links.filter(np.isin(links["document"].to_numpy(), numbers))
+    excluded = set(trained.tolist())
+    showing, following = defaultdict[int, set[int]](set), defaultdict[int, set[int]](set)
+    columns = (links[name].to_pylist() for name in ("lead", "document", "other", "is_target"))
+    for lead, document, other, is_target in zip(*columns, strict=True):
+        showing[lead].add(document)
+        if is_target and other not in excluded:
+            following[lead].add(document)
+    taken, added = showing.keys() & set(chosen.tolist()), []
+    for family in small.values():
+        own = family.leads.keys()
+        held_out, untrained = (
+            own & set[int]().union(*(by_lead[lead] for lead in taken)) for by_lead in (following, showing)
         )
-    for family, (table, splits) in small.items():
-        origins_of_family = table["origins"].combine_chunks()
-        is_settled = earlier or not trained.isdisjoint(origins_of_family.flatten().to_pylist())
-        reasons = _held_out_reasons(origins_of_family, choice.held_out, choice.seed, origins, splits)
-        count = f"{documents[family]:,} document{'s' * (documents[family] != 1)}"
-        if not len(reasons):
-            left_out[family] = f"no document fits in {packing.max_tokens:,} tokens (packing.max_tokens)"
-        elif earlier and family in earlier.left_out:
-            left_out[family] = earlier.left_out[family]
-        elif reasons.all() or not (is_settled or (reasons == HELD_OUT).any()):
-            left_out[family] = (
-                f"its {count} cannot be split into training and held-out data, since documents that share "
-                "an image or a video stay together"
-            )
-    return ScarceFamilies(tuple(origins), left_out)
+        for lead in (one for one in family.list_reserves(drawing) if one not in excluded):
+            if len(held_out) >= wanted:
+                break
+            gained, lost = own & following[lead], own & showing[lead]
+            if not gained <= held_out and 2 * len(untrained | lost) <= len(own):
+                taken.add(lead)
+                added.append(lead)
+                held_out, untrained = held_out | gained, untrained | lost
+    return np.array(added, np.uint64)
 
 
-def _find_trained_origins(history: Sequence[str], families: Sequence[pa.Table]) -> set[int]:
-    """Return the origins of the families' documents that earlier packs had on the training side."""
-    if not (history and families):
-        return set()
-    documents = pa.concat_tables(families)
-    # The origin of a text-to-image document is its id, also if that family is too large to be listed here.
-    wanted = pa.chunked_array(
-        [*documents["sample_id"].chunks, *pc.list_flatten(documents["origins"]).chunks], pa.uint64()
-    )
-    found: set[int] = set()
-    for folder in history:
-        for path in (
-            one for one in read_manifest(folder).paths(".parquet") if one.startswith("data/catalogue")
-        ):
-            rows = read_table(storage.join(folder, path), ["sample_id", "reason"])
-            ids = rows["sample_id"].filter(pc.is_in(rows["reason"], pa.array([None, "over_mixture"])))
-            found.update(ids.filter(pc.is_in(ids, wanted)).to_pylist())
-    trained = documents.filter(pc.is_in(documents["sample_id"], pa.array(found, pa.uint64())))
-    return found | set(pc.list_flatten(trained["origins"]).to_pylist())
-
-
-def _read_origins(
-    files: Sequence[TokenFile], family: str, size: str, max_tokens: int
-) -> tuple[pa.Table, pa.Array]:
-    """Return the id and origins, and the split, of each of a family's documents that fits into a pack."""
-    ids, found, splits = [], [], []
-    for file in (one for one in files if one.family == family):
-        with storage.open_input(file.uri) as stream, damage_named("the token file", file.uri):
-            parquet = pq.ParquetFile(stream)
-            table = read_token_columns(parquet, ["sample_id", "origins", size], file.uri)
-            own = read_splits(parquet)
-        table = table.append_column(SPLIT, pa.nulls(len(table), pa.string()) if own is None else own)
-        table = table.filter(pc.less_equal(table[size], max_tokens))
-        ids += table["sample_id"].to_pylist()
-        found += table["origins"].to_pylist()
-        splits += table[SPLIT].to_pylist()
-    columns = {"sample_id": pa.array(ids, pa.uint64()), "origins": pa.array(found, pa.list_(pa.uint64()))}
-    return pa.table(columns), pa.array(splits, pa.string())
-
-
-def _choose_origins(
-    origins: pa.ListArray,
-    splits: pa.Array,
+def find_left_out(
+    small: Mapping[str, SmallFamily],
+    documents: Mapping[str, int],
     choice: Choice,
-    wanted: int,
-    chosen: Sequence[int],
-    trained: set[int],
-) -> list[int]:
-    """Return further origins to hold out, until `wanted` of a family's documents are held out.
+    sides: Sides,
+    max_tokens: int,
+    earlier: Mapping[str, str] | None,
+) -> dict[str, str]:
+    """Return the reason why each family is left out of the mixture, by family.
 
-    An origin is skipped if less than half of the documents would be left for training. A family with
-    documents from a validation split gets no further origins, because that split is its held-out set. The
-    origins in `trained` are never chosen.
+    Args:
+        earlier: the families that the previous stage has left out, or None if the model is new. A model that
+            has been trained on a family goes on with it, even if none of its documents can be held out.
     """
-    if VALIDATION in splits.to_pylist():
-        return []
-    reasons = _held_out_reasons(origins, choice.held_out, choice.seed, chosen, splits)
-    held_out, untrained = (set(np.flatnonzero(mask).tolist()) for mask in (reasons == HELD_OUT, reasons > 0))
-    containing, teaching = defaultdict[int, set[int]](set), defaultdict[int, set[int]](set)
-    for number, own in enumerate(origins.to_pylist()):
-        teaching[own[-1]].add(number)
-        for origin in own:
-            containing[origin].add(number)
-    targets, added = np.array(list(teaching.keys() - trained), np.uint64), []
-    for origin in targets[np.argsort(held_out_keys(targets, choice.seed))].tolist():
-        if len(held_out) >= wanted:
-            break
-        if not teaching[origin] <= held_out and 2 * len(untrained | containing[origin]) <= len(origins):
-            added.append(origin)
-            held_out |= teaching[origin]
-            untrained |= containing[origin]
-    return added
+    left_out = {
+        one: "curation kept none of its records" for one in _list_families(choice) if not documents.get(one)
+    }
+    index = sides.load()
+    for name, family in small.items():
+        records = np.concatenate([read_documents(file, choice, index).records for file in family.files])
+        reasons = records["reason"][records["tokens"] <= max_tokens]
+        is_trained, is_held_out = np.isin(reasons, [0, NOT_SELECTED]).any(), (reasons == HELD_OUT).any()
+        if not len(reasons):
+            left_out[name] = f"no document fits in {max_tokens:,} tokens (packing.max_tokens)"
+        elif earlier and name in earlier:
+            left_out[name] = earlier[name]
+        elif not (is_trained and (is_held_out or earlier is not None or NOT_SELECTED in reasons)):
+            left_out[name] = (
+                f"its {documents[name]:,} document{'s' * (documents[name] != 1)} cannot be split into "
+                "training and held-out data, since documents that share an image or a video stay together"
+            )
+    return left_out
+
+
+def _list_families(choice: Choice) -> list[str]:
+    return list(dict.fromkeys(str(choice.mixture[name].family) for name in choice.mixture.weights))

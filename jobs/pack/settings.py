@@ -84,14 +84,14 @@ class Packing(Section):
     held_out: float = Field(default=0.02, ge=0, le=0.5)
     """The fraction of documents held out for validation, on which no stage trains.
 
-    Documents that share content, such as an image, are held out together. For millions of documents, 0.001 is
-    enough.
+    Documents that share an image or a text are held out together, also across families. For millions of
+    documents, 0.001 is enough.
     """
     min_held_out: int = Field(default=0, ge=0)
     """The number of documents of each family to hold out if `held_out` gives fewer, up to half of the family.
 
     Above 0, a family that has no documents, or cannot spare any, is left out of the mixture with a warning,
-    and the other families are trained. A later stage holds out the same documents as the stage before it.
+    and the other families are trained.
     """
     repeats: dict[str, Annotated[int, Field(ge=1)]] = Field(default={})
     """The maximum number of times that a document may be packed (upsampling), keyed by name in `mixture`.
@@ -145,8 +145,9 @@ class Usage(Section):
 class PackSettings(Section):
     """The settings of the job that builds `packs/<stage>`.
 
-    The job's inputs are `tokens/<name>` (all drops at the stage's level) and `tokenizer/joint`. With
-    `packing.min_held_out`, the packs of the previous stage are an input too.
+    The job's inputs are `tokens/<name>` (all drops at the stage's level) and `tokenizer/joint`. The packs
+    of the earlier stages and the measures of test records are inputs too, because they bind the held-out
+    side.
     """
 
     stage_name: str
@@ -166,5 +167,7 @@ class PackSettings(Section):
     """The sample ids that were taken down with `nextscale forget`, which no pack may contain."""
     rebalancing: Rebalancing | None = None
     """The limit on each portion's share, if the stage has `readings`."""
+    ancestors: tuple[str, ...] = ()
+    """The folders in the home of the trainings that this stage, or an earlier one, goes on from."""
     same_as: str | None = None
     """The key of the previous stage's packs, if `packing.compact` lets this stage use their files."""

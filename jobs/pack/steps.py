@@ -59,7 +59,7 @@ class Steps:
     """A runner for the steps of a packing, which executes each step's work units."""
 
     def __init__(self, output: Output, report: Reporter, resources: Resources) -> None:
-        self._output, self._report, self._resources = output, report, resources
+        self.output, self._report, self._resources = output, report, resources
 
     def do(self, step: str, tasks: Sequence[P], work: Callable[[Unit[P]], Receipt]) -> list[Receipt]:
         """Run one work unit per task, skipping finished units, and return all receipts in order.
@@ -70,10 +70,10 @@ class Steps:
         # A number at the end of a step's name distinguishes layouts of its files, and means nothing to users.
         noun = f"units of {step.rstrip(digits)}"
         if len(units) != 1:
-            return run_units(self._output, units, work, self._report, self._resources, noun=noun)
+            return run_units(self.output, units, work, self._report, self._resources, noun=noun)
         (unit,) = units
         self._report.progress(0, 1, noun)
-        return [self._output.receipts().get(unit.name) or self._output.finish_unit(work(unit))]
+        return [self.output.receipts().get(unit.name) or self.output.finish_unit(work(unit))]
 
 
 def unit_name(step: str, number: int) -> str:

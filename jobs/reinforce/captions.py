@@ -20,15 +20,15 @@ from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.document import format_id, parse_id
 from nextscale.infra.outputs.manifest import read_table
-from nextscale.infra.outputs.splits import SPLIT
+from nextscale.infra.outputs.splits import SPLIT, VALIDATION
 from nextscale.jobs.common.formats.token_readers import damage_named
 from nextscale.jobs.curate.catalogue import kept_rows
 from nextscale.jobs.curate.classes import read_classes
 from nextscale.jobs.curate.t2i.tar_offsets import PictureRef, documents_in
 from nextscale.jobs.evaluate.real_images import RealImage
 from nextscale.jobs.generate.output_files import IMAGE_MARK
-from nextscale.jobs.pack.inputs import _held_out_reasons
 from nextscale.jobs.pack.records import make_salt, shuffle_keys
+from nextscale.jobs.pack.stored_sides import HeldOutKeys
 from nextscale.jobs.reinforce.settings import CaptionChoice
 
 
@@ -44,7 +44,7 @@ class _Candidate:
 
 
 def choose_captions(
-    folders: Sequence[str], choice: CaptionChoice, count: int, images_each: int, held_out: Sequence[int] = ()
+    folders: Sequence[str], choice: CaptionChoice, count: int, images_each: int, packs: Sequence[str] = ()
 ) -> dict[str, list[RealImage]]:
     """Return up to `count` distinct captions in random order, each with up to `images_each` of its images.
 
@@ -53,12 +53,13 @@ def choose_captions(
 
     Args:
         folders: the output folders of `t2i/captioned`.
-        held_out: the sample ids that `packing.min_held_out` has held out besides the fraction in `choice`.
+        packs: the folders of the packs behind the model, whose held-out images are left out.
 
     Raises:
         UserError: no caption is left, or a catalogue or a tar is damaged.
     """
     salt = make_salt(choice.seed, "rl captions")
+    held_out = HeldOutKeys(packs, choice.held_out, choice.seed)
 
     def rank(caption: str) -> bytes:
         return hashlib.blake2b(f"{salt}/{caption}".encode(), digest_size=16).digest()
@@ -83,7 +84,7 @@ def choose_classes(
     choice: CaptionChoice,
     captions: Collection[str],
     images_each: int,
-    held_out: Sequence[int] = (),
+    packs: Sequence[str] = (),
 ) -> tuple[dict[str, str], dict[str, list[RealImage]]]:
     """Return the class of each caption, and up to `images_each` random images of each of these classes.
 
@@ -91,6 +92,7 @@ def choose_classes(
     a class. The other arguments and the errors are those of `choose_captions`.
     """
     salt = make_salt(choice.seed, "rl classes")
+    held_out = HeldOutKeys(packs, choice.held_out, choice.seed)
     votes, chosen = {caption: Counter[str]() for caption in captions}, dict[str, list[_Candidate]]()
     for folder in folders:
         rows, classes = _read_usable_rows(folder, choice, held_out), read_classes(folder)
@@ -114,15 +116,15 @@ def _list_candidates(rows: pa.Table, folder: str, salt: int) -> list[_Candidate]
     ]
 
 
-def _read_usable_rows(folder: str, choice: CaptionChoice, held_out: Sequence[int]) -> pa.Table:
+def _read_usable_rows(folder: str, choice: CaptionChoice, held_out: HeldOutKeys) -> pa.Table:
     """Read the catalogue rows of the kept images that are neither forgotten nor held out."""
     uri = storage.join(folder, CATALOGUE)
     with damage_named("the catalogue", uri):
         rows = kept_rows(read_table(uri, ["sample_id", "source", "status", "text", "unit", SPLIT]))
     ids = rows["sample_id"].to_numpy()
-    origins = pa.ListArray.from_arrays(np.arange(len(ids) + 1), ids)
-    splits = rows[SPLIT] if SPLIT in rows.column_names else None
-    is_trained_on = _held_out_reasons(origins, choice.held_out, choice.seed, held_out, splits) == 0
+    is_trained_on = ~held_out.contain(ids)
+    if SPLIT in rows.column_names:
+        is_trained_on &= ~pc.equal(rows[SPLIT], VALIDATION).fill_null(False).to_numpy()
     is_forgotten = np.isin(ids, np.array([parse_id(one) for one in choice.forgotten], np.uint64))
     rows = rows.filter(is_trained_on & ~is_forgotten)
     # In a prompt, this mark would stand for an input image.

@@ -142,7 +142,7 @@ def _average_distances(distances: Scores) -> dict[str, dict[str, float]]:
 def _choose_pairs(spec: JobSpec[CompareSettings]) -> list[Pair]:
     """Spread the samples evenly over the training prompts, or over a random subset if there are too many."""
     settings = spec.settings
-    prompts = read_prompts(settings.training, settings.training_seed, spec.inputs)
+    prompts = read_prompts(settings.training, settings.training_seed, spec.inputs, spec.ancestors)
     order = np.random.default_rng(spec.seed).permutation(len(prompts))
     order = order[: max(1, settings.samples // settings.samples_per_prompt)]
     # Pairs with the same prompt are adjacent, so that the reward models score their images together.

@@ -22,7 +22,6 @@ from nextscale.jobs.ingest.sources.mapped.cells import parse_nested
 from nextscale.jobs.ingest.sources.settings import EditTask
 from nextscale.jobs.ingest.sources.text_files.delimited import is_table
 from nextscale.jobs.ingest.sources.text_files.json_lines import is_json
-from nextscale.jobs.pack.scarce_families import read_held_out_origins
 from nextscale.jobs.reinforce.captions import choose_captions, choose_classes
 from nextscale.jobs.reinforce.settings import (
     CuratedCaptions,
@@ -83,11 +82,15 @@ class Prompt:
 
 
 def read_prompts(
-    settings: ReinforceSettings, seed: int, inputs: Mapping[str, Sequence[str]] = {}
+    settings: ReinforceSettings,
+    seed: int,
+    inputs: Mapping[str, Sequence[str]] = {},
+    packs: Sequence[str] = (),
 ) -> list[Prompt]:
     """Return the training prompts that the settings select. Random prompts exclude the evaluation's.
 
-    `inputs` are the job's input folders. `prompts: {captions: N}` reads `t2i/captioned` and any packs.
+    `inputs` are the job's input folders. `prompts: {captions: N}` reads `t2i/captioned`, without the images
+    that the model's `packs` hold out.
 
     Raises:
         UserError: the prompt file cannot be read, or there is no curated caption.
@@ -100,7 +103,7 @@ def read_prompts(
     if isinstance(prompts, SceneEdits):
         return [_edit(seed, number, prompts.tasks) for number in range(prompts.edits)]
     if isinstance(prompts, CuratedCaptions):
-        return _read_captions(settings, prompts.captions, inputs)
+        return _read_captions(settings, prompts.captions, inputs, packs)
     known = (
         evaluated if isinstance(evaluated, list) else [one.text for one in evaluated_prompts(seed, evaluated)]
     )
@@ -127,17 +130,16 @@ def open_picture(picture: Path | bytes) -> Image.Image:
 
 
 def _read_captions(
-    settings: ReinforceSettings, count: int, inputs: Mapping[str, Sequence[str]]
+    settings: ReinforceSettings, count: int, inputs: Mapping[str, Sequence[str]], packs: Sequence[str]
 ) -> list[Prompt]:
     """Return up to `count` curated captions as prompts, with as many real images as the rewards need."""
     assert settings.captions is not None
     rewards = settings.reinforcement.rewards.values()
     most = max((one.references for one in rewards if isinstance(one, RealImagesReward)), default=1)
     schedule, prompts = nearest(settings.level.schedules(), 1, 1), list[Prompt]()
-    held_out = read_held_out_origins(inputs)
     # The example is one more image, if the caption has one, because a reference would match itself perfectly.
     for caption, reals in choose_captions(
-        captioned_folders(inputs), settings.captions, count, most + 1, held_out
+        captioned_folders(inputs), settings.captions, count, most + 1, packs
     ).items():
         has_example = len(prompts) < _CAPTION_EXAMPLES
         example = output_files.png_bytes(reals[-1].load(schedule), {}) if has_example else None
@@ -146,7 +148,7 @@ def _read_captions(
     if not any(isinstance(one, LikenessReward) and one.by == "class" for one in rewards):
         return prompts
     captions = [prompt.text for prompt in prompts]
-    class_of, images = choose_classes(captioned_folders(inputs), settings.captions, captions, most, held_out)
+    class_of, images = choose_classes(captioned_folders(inputs), settings.captions, captions, most, packs)
     classes = [tuple(Reference(real, schedule) for real in reals) for reals in images.values()]
     # The classes are in random order, and each is contrasted with the next ones.
     compared = {

@@ -99,7 +99,7 @@ class Rollouts:
 
     def _usable_prompts(self) -> list[Prompt]:
         self._require_scales()
-        prompts = read_prompts(self._task.settings, self._task.seed, self._task.inputs)
+        prompts = read_prompts(self._task.settings, self._task.seed, self._task.inputs, self._task.ancestors)
         for prompt in prompts:
             self._require_prompt_fits(prompt)
         self._record_used_images(prompts)

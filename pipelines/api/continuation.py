@@ -12,6 +12,7 @@ from dataclasses import replace
 
 from nextscale.assets.execution.sources import report_drops
 from nextscale.assets.graph import families_read, job_assets
+from nextscale.assets.home.history.removed_packs import locate_original
 from nextscale.assets.home.locate import Locator, Place, find_drops
 from nextscale.assets.home.pinned_listings import share_listings
 from nextscale.assets.selection import select
@@ -97,7 +98,14 @@ def _fit_to_data(model: StoredModel, more: int, data: SharedData) -> Workspace:
     single = Workspace(longer.home, runs_of(longer.recipe, longer.home)[0].recipe)
     _list_sources(single, key, data)
     _require_same_tokenizer(model, single, data)
-    _build_data(single, [key], data)
+    if model.stage in single.recipe.stages:
+        # Changed data is packed below, when the packs can take account of what the model has trained on.
+        _build_data(single, [f"packs/{model.stage}"], data)
+        packs = _locate(single, f"packs/{model.stage}", data)
+        if packs and packs.folder == locate_original(model.packs or ""):
+            _build_data(single, [key], data)
+    else:
+        _build_data(single, [key], data)
     own, new = _locate(Workspace(longer.home, find_own_recipe(model)), key, data), _locate(longer, key, data)
     # Only a checkpoint with a receipt can be found by a training in another folder.
     is_found = not more or read_receipt(folder_of(model.place.folder, step), 0)
@@ -109,11 +117,13 @@ def _fit_to_data(model: StoredModel, more: int, data: SharedData) -> Workspace:
         raise UserError("its data has changed, and GRPO cannot go on with other data", model.name, fix)
     if step == end:
         raise UserError("it has done all its steps", model.name, "Say how many steps to add: --steps 500")
-    _print_changes(model, single, _locate(single, f"packs/{model.stage}", data))
+    checkpoint = f"{model.place.fingerprint}@{step}"
+    resumed = Workspace(single.home, extend_stage(single.recipe, model.stage, end, resume_from=checkpoint))
+    _build_data(resumed, [key], data)
+    _print_changes(model, resumed, _locate(resumed, f"packs/{model.stage}", data))
     if longer.recipe.has_several_runs:
         print(f"only {model.name} is continued, without the other variants and seeds", file=sys.stderr)
-    checkpoint = f"{model.place.fingerprint}@{step}"
-    return Workspace(single.home, extend_stage(single.recipe, model.stage, end, resume_from=checkpoint))
+    return resumed
 
 
 def _list_sources(workspace: Workspace, key: str, data: SharedData) -> None:

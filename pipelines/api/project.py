@@ -468,7 +468,9 @@ class Project:
         reweight = recipe.stages[name].scale_reweight
         return PackDataset(folders, config, held_out, caption_dropout, reweight, recipe.training_seed)
 
-    def webdataset(self, key: str = "t2i/captioned", *, seed: int | None = None) -> FluidWrapper:
+    def webdataset(
+        self, key: str = "t2i/captioned", *, seed: int | None = None, held_out: bool = False
+    ) -> FluidWrapper:
         """Return the documents of a curated asset as a `webdataset` pipeline, without forgotten documents.
 
         The home's corrections apply. A sample has the document under `json`, and each image under its number
@@ -478,8 +480,13 @@ class Project:
             key: an asset that has documents, such as `t2i/captioned` or `edit/mixed`.
             seed: the seed for shuffling the tars. Give all ranks the same seed, such as the epoch. Default:
                 no shuffling.
+            held_out: whether to return the source's validation split instead of its training split.
         """
         from nextscale.assets.graph import job_assets
+        from nextscale.assets.selection import select
+        from nextscale.infra.families import SOURCE_SPECS
+        from nextscale.infra.outputs.splits import TEST, VALIDATION
+        from nextscale.jobs.curate.split_copies import find_split_copies
         from nextscale.pipelines.datasets.pipeline import pipeline_of
         from nextscale.pipelines.workspace.data.dataset import find_final_key
 
@@ -488,7 +495,15 @@ class Project:
         if key not in (keys := [asset.key for asset in assets]):
             raise UserError("this asset has no documents", key, f"Use one of {', '.join(keys)}")
         key = find_final_key(assets, key)
-        return pipeline_of(_find_finished_folders(workspace, key), workspace.project().recipe.forgotten, seed)
+        folders, stages = (
+            _find_finished_folders(workspace, key),
+            {one.measuring_stage for one in SOURCE_SPECS.values()},
+        )
+        upstream = (one.key for one in select(job_assets(workspace.recipe), f"+{key}") if one.key in stages)
+        own = (one for one in upstream if one.partition("/")[0] == key.partition("/")[0])
+        measured = [folder for one in own for folder in _find_finished_folders(workspace, one)]
+        copies = find_split_copies(measured, VALIDATION, TEST)
+        return pipeline_of(folders, workspace.project().recipe.forgotten, seed, held_out, copies)
 
     def definitions(
         self, key_prefix: str | Sequence[str] = (), *, pools: Mapping[str, str] | None = None

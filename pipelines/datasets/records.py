@@ -16,7 +16,7 @@ from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.document import Document, ImageSegment, TextSegment, format_id
 from nextscale.infra.outputs.manifest import read_manifest, read_table
-from nextscale.infra.outputs.splits import NEAR_VALIDATION, SPLIT, TRAIN, VALIDATION
+from nextscale.infra.outputs.splits import NEAR_VALIDATION, SPLIT, TEST, TRAIN, VALIDATION
 from nextscale.infra.reporter import Reporter, SilentReporter
 from nextscale.jobs.common.formats.curated_tars import Media, iter_unit
 from nextscale.jobs.common.media.portable import make_portable
@@ -25,6 +25,7 @@ from nextscale.jobs.curate.behaviour import Row, load_behaviour
 from nextscale.jobs.curate.corrections.settings import captioned_folders
 from nextscale.jobs.curate.scores.licence_settings import COLUMN, UNKNOWN
 from nextscale.jobs.curate.scores.licences import Unlicensed, join_licences, values_of
+from nextscale.jobs.curate.split_copies import find_split_copies
 from nextscale.pipelines.datasets.choices import Images
 from nextscale.pipelines.datasets.originals import CroppedImages
 from nextscale.pipelines.datasets.private_texts import TextCleaner
@@ -101,6 +102,7 @@ class Records:
     cropped: int = 0
     _done: int = 0
     _has_seen_validation: bool = False
+    _split_copies: dict[str, Collection[str]] = field(default_factory=dict)
 
     @property
     def _images(self) -> Sequence[str]:
@@ -206,6 +208,10 @@ class Records:
                     self.left_out["deleted from the source"] += 1
                 elif document.metadata.get(SPLIT) == NEAR_VALIDATION:
                     self.left_out["made from images of both splits"] += 1
+                elif not is_validation and any(
+                    one.source in self._find_split_copies(one.family) for one in raw
+                ):
+                    self.left_out["in the validation or test split too"] += 1
                 elif document.sample_id in seen:  # Without `across_drops`, an image can be in two drops.
                     self.left_out["repeated"] += 1
                 else:
@@ -213,6 +219,15 @@ class Records:
                     yield *self._choose_image(crops, document, media), self._credit(raw)
                 self._done += 1
                 self.report.progress(self._done, total, unit)
+
+    def _find_split_copies(self, family: str) -> Collection[str]:
+        """Return the names of a family's training records that are in its other splits too."""
+        if family not in self._split_copies:
+            measured = (
+                self.folders.get(SOURCE_SPECS[family].measuring_stage, ()) if family in SOURCE_SPECS else ()
+            )
+            self._split_copies[family] = find_split_copies(measured, VALIDATION, TEST)
+        return self._split_copies[family]
 
     def _is_wanted(self, forgotten: Collection[str], sample_id: int, name: str) -> bool:
         is_gone = format_id(sample_id) in forgotten or self._is_removed(_RawRecord(self.family, name))

@@ -10,7 +10,6 @@ from functools import partial
 from http.server import SimpleHTTPRequestHandler, ThreadingHTTPServer
 
 import numpy as np
-import pyarrow as pa
 import pytest
 from ingest.sources.listed_files import lines, put
 from PIL import Image
@@ -20,7 +19,7 @@ from tests.pipelines.inbox import add_images
 
 import nextscale
 from nextscale.jobs.curate.catalogue import read_catalogue
-from nextscale.jobs.pack.inputs import _held_out_reasons
+from nextscale.jobs.pack.contents import draw_fractions
 from nextscale.pipelines.cli.inspect import inspect
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.recipes.drafting import begin
@@ -158,8 +157,8 @@ def test_the_turns_of_magicbrush_are_held_out_together(documents):
     assert [content[1] for content in contents(documents, "magicbrush")] == list(map(instruction, range(4)))
 
     def splits(some):
-        origins = pa.array([one.origins for one in some], pa.list_(pa.uint64()))
-        return np.array([_held_out_reasons(origins, 0.5, seed) for seed in range(40)])
+        origins = np.array([one.origins[-1] for one in some], np.uint64)
+        return np.array([draw_fractions(origins, seed) < 0.5 for seed in range(40)])
 
     held = splits(turns)
     assert (held[:, 0] == held[:, 1]).all()

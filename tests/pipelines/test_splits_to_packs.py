@@ -1,19 +1,23 @@
 """A dataset's splits, from the files of every family to the packs, the tokenizer and the exports."""
 
+import json
 import shutil
 
 import pyarrow.parquet as pq
 import pytest
 from PIL import Image
+from tests.copied_images import COPIES, encode_jpeg, make_image
 from tests.pipelines.test_unified import ONE_WORKER, call
 from tests.unified_inputs import FOLDERS, STAGES, as_options, name_sources, write_unified_inputs, write_video
 
+from nextscale import Project
 from nextscale.infra.families import SOURCE_SPECS
 from nextscale.jobs.tokenize.tokenizer.dataset import find_pictures, hold_out_images
 
 pytestmark = pytest.mark.usefixtures("ray_session")
 
 SPLITS = ("train", "val", "train", "test")
+COPY = "train/cats/copy.jpg"
 FAMILIES = (*FOLDERS, "text", "understanding")
 
 
@@ -99,12 +103,42 @@ def test_test_records_are_rejected_with_a_reason_and_the_run_says_so(packed):
     )
 
 
-def test_a_resized_copy_in_another_split_and_drop_is_reported(packed):
-    assert (
-        packed[1].count("a copy in the validation or test split: 1, such as train/cats/copy.jpg and test/")
-        >= 1
+def test_a_resized_copy_of_a_test_image_in_another_drop_is_not_trained_on(packed):
+    home, _ = packed
+    kept = read_rows(home, "curated/t2i/captioned/*/*/data/catalogue.parquet")
+    (copy,) = (row["sample_id"] for row in kept if row["source"] == COPY)
+    reasons = {
+        row["sample_id"]: row["reason"] for row in read_rows(home, "packs/*/*/data/catalogue-*.parquet")
+    }
+    assert reasons[copy] == "test_copy"
+    assert not [name for _, name in sources_in(home, "packs") if COPY in name]
+
+
+def test_the_webdataset_keeps_the_splits_apart(packed):
+    project = Project(home=packed[0])
+    training, validation = (
+        {json.loads(one["json"])["metadata"]["source"] for one in project.webdataset(held_out=held_out)}
+        for held_out in (False, True)
     )
-    assert "a copy in the validation or test split: 2" not in packed[1]
+    assert [{name.partition("/")[0] for name in some} for some in (training, validation)] == [
+        {"train"},
+        {"val"},
+    ]
+    assert (len(training), len(validation)) == (6, 3)
+    assert COPY not in training
+
+
+def test_a_copy_of_a_test_image_in_the_same_drop_is_rejected_by_curation(tmp_path):
+    files = {f"train/{kind}.jpg": make(make_image(n)) for n, (kind, make) in enumerate(COPIES.items())}
+    files |= {f"test/{n}.jpg": encode_jpeg(make_image(n)) for n in range(len(COPIES))}
+    for name, data in (files | {"train/other.jpg": encode_jpeg(make_image(9))}).items():
+        (path := tmp_path / "photos" / name).parent.mkdir(parents=True, exist_ok=True)
+        path.write_bytes(data)
+    options = ["--recipe", "folder", "--set", "sources.t2i.uri=photos", "--select", "t2i/deduplicated"]
+    assert call(tmp_path / "home", "run", *options).returncode == 0
+    rows = read_rows(tmp_path / "home", "curated/t2i/deduplicated/*/*/data/catalogue.parquet")
+    expected = {f"train/{kind}.jpg": "test_copy" for kind in COPIES} | {"train/other.jpg": None}
+    assert {row["source"]: row["reason"] for row in rows} == expected
 
 
 def test_classes_give_the_captions_and_the_topics(packed):
@@ -139,3 +173,4 @@ def test_an_export_keeps_the_splits(packed, tmp_path, family, form):
     for split, rows in loaded.items():
         names = [row["source"] for row in rows["json"]] if form == "webdataset" else rows["source"]
         assert {name.partition("/")[0] for name in names} == {split[:3].replace("tra", "train")}
+        assert not [name for name in names if COPY in name]

@@ -1,7 +1,7 @@
 """Keep the lineage of packs that a takedown removes, so that earlier models still know what they read.
 
-`removed-packs/<stage>/<fingerprint>/` has the manifest and the catalogues of the packs. Its files of packs
-have only the packs' numbers, and no token.
+`removed-packs/<stage>/<fingerprint>/` has the manifest, the catalogues and the lists of contents of the
+packs. Its files of packs have only the packs' numbers, and no token.
 """
 
 from __future__ import annotations
@@ -33,6 +33,9 @@ def keep_lineage(packs: str) -> None:
     if (manifest := find_manifest(packs)) is None:
         return
     for path in (*manifest.paths(".parquet"), MANIFEST):
-        uri, is_whole = storage.join(packs, path), path.startswith(("data/catalogue", MANIFEST))
+        uri, is_whole = (
+            storage.join(packs, path),
+            path.startswith(("data/catalogue", "data/contents", MANIFEST)),
+        )
         data = storage.read_bytes(uri) if is_whole else table_bytes(read_table(uri, ["pack"]))
         storage.publish_bytes(storage.join(locate_remains(packs), path), data)

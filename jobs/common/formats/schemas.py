@@ -90,6 +90,12 @@ TOKENS_SCHEMA = pa.schema(
 )
 """The columns of a tokenized document as extraction writes it, with extra columns for packing."""
 
+CONTENTS = pa.field(
+    "contents",
+    pa.list_(pa.struct([("key", pa.uint64()), ("is_target", pa.bool_()), ("signature", pa.binary())])),
+)
+"""The column with a document's images and text, by which packing finds copies. Older token files lack it."""
+
 _ADDED_IN = {"origins": 3} | dict.fromkeys(
     ("dialogue_tokens", "dialogue_pairs", "source", "topic", "aesthetic"), 4
 )
@@ -232,10 +238,10 @@ def from_row(row: dict[str, Any]) -> DocumentTokens:
     return DocumentTokens(row["sample_id"], row["family"], tuple(segments), row.get("repeat", 0))
 
 
-def choose_tokens_schema(rows: Iterable[dict[str, Any]]) -> pa.Schema:
-    """Return `TOKENS_SCHEMA`, with the column `split` if any row has one; see `infra.outputs.splits`."""
-    has_splits = any(row.get(SPLIT) for row in rows)
-    return TOKENS_SCHEMA.append(pa.field(SPLIT, pa.string())) if has_splits else TOKENS_SCHEMA
+def choose_tokens_schema(rows: Sequence[dict[str, Any]]) -> pa.Schema:
+    """Return `TOKENS_SCHEMA`, with the columns `contents` and `split` if any row has a value for them."""
+    optional = (CONTENTS, pa.field(SPLIT, pa.string()))
+    return pa.schema([*TOKENS_SCHEMA, *(one for one in optional if any(row.get(one.name) for row in rows))])
 
 
 def with_metadata(

@@ -55,6 +55,8 @@ class Task(Generic[S]):
     """
     inference: Inference = PLAIN_INFERENCE
     """The inference settings for networks that are run but not trained, such as reward models."""
+    ancestors: tuple[str, ...] = ()
+    """The folders of the packs that the model has been trained on, if the job needs them."""
     sampler: Callable[[Any], dict[str, bytes]] | None = None
     """A function that generates sample images with the model, and returns PNG bytes keyed by prompt."""
 
@@ -66,7 +68,15 @@ def task_of(spec: JobSpec[S], origin: str | None = None) -> Task[S]:
     and inputs, so no other run shares the checkpoints.
     """
     name = spec.output.rstrip("/").rpartition("/")[2]
-    return Task(spec.output, spec.seed, spec.inputs, spec.settings, origin or name, inference=spec.inference)
+    return Task(
+        spec.output,
+        spec.seed,
+        spec.inputs,
+        spec.settings,
+        origin or name,
+        inference=spec.inference,
+        ancestors=spec.ancestors,
+    )
 
 
 def sharing_task(spec: JobSpec[S], settings: dict[str, Any]) -> Task[S]:

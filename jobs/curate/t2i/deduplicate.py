@@ -5,6 +5,8 @@ because of a later drop. Each drop stores the visual signatures ("looks") of its
 `data/looks.parquet`, for later drops to compare with. An index in the cache says which signatures to read, so
 time and memory depend on the size of a drop, and hardly on the number of drops. `recent_thumbnails.py`
 adds an optional search for mirrored, cropped and framed copies.
+
+The stage also rejects the copies of the drop's own test images. Packing and exports leave out the others.
 """
 
 from __future__ import annotations
@@ -18,7 +20,8 @@ import pyarrow.compute as pc
 
 from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.outputs.document import format_id
-from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output
+from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, read_manifest
+from nextscale.infra.outputs.splits import REASONS, TEST, TEST_COPY
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.runtime.array_steps import open_array_steps
 from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue, reject, set_column
@@ -29,6 +32,7 @@ from nextscale.jobs.curate.pictures.looks import COLUMNS, Looks
 from nextscale.jobs.curate.pictures.measures import COLOUR_SIDE, LUMINANCE_SIDE, SCORES_SCHEMA
 from nextscale.jobs.curate.pictures.settings import Duplicates
 from nextscale.jobs.curate.pictures.thresholds import encoder_figures, with_thresholds
+from nextscale.jobs.curate.split_copies import find_split_copies
 from nextscale.jobs.curate.stages import publish_decided, read_scores
 from nextscale.jobs.curate.t2i.index.earlier import LOOKS, names_in, open_earlier
 from nextscale.jobs.curate.t2i.index.hashes import HashSearch
@@ -77,7 +81,9 @@ def run(spec: JobSpec[DeduplicateSettings], report: Reporter) -> Manifest:
         thumbnails = DropThumbnails.embed(scores, steps) if wanted.altered_copies else None
         if thumbnails:
             found |= thumbnails.find_in(earlier, steps, found)
-    catalogue = _reject_copies(catalogue, found, cosines)
+    has_tests = REASONS[TEST] in read_manifest(scored).counts.rejected
+    tests = find_split_copies([scored], TEST) if has_tests else {}
+    catalogue = _reject_copies(catalogue, found, cosines, tests)
     if found:
         show_decided(output, report, catalogue, scored)
     # An image that will be rejected for its caption must not displace a copy in a later drop.
@@ -89,13 +95,18 @@ def run(spec: JobSpec[DeduplicateSettings], report: Reporter) -> Manifest:
     return publish_decided(spec, report, catalogue, folder, figures, "images", files)
 
 
-def _reject_copies(catalogue: pa.Table, found: Found, cosines: dict[int, float]) -> pa.Table:
+def _reject_copies(
+    catalogue: pa.Table, found: Found, cosines: dict[int, float], tests: dict[str, str]
+) -> pa.Table:
     ids: list[int | None] = [None] * len(catalogue)
     details: list[str | None] = [None] * len(catalogue)
     for row, (id_, drop) in found.items():
         similarity = f"{cosines[row]:.4f} " if row in cosines else ""
         ids[row], details[row] = id_, f"{similarity}like {format_id(id_)} of {drop}"
     reasons = ["in_earlier_drop" if detail else None for detail in details]
+    for row, name in enumerate(catalogue["source"].to_pylist() if tests else ()):
+        if name in tests and row not in found:
+            reasons[row], details[row] = TEST_COPY, f"like {tests[name]}"
     return set_column(reject(catalogue, reasons, details), "duplicate_of", ids, pa.uint64())
 
 

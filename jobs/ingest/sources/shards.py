@@ -174,11 +174,6 @@ def _content(file: FileInfo, path: Path) -> str:
         return "vanished"
 
 
-def has_splits(shards: Iterable[Shard]) -> bool:
-    """Return whether the shards are from a dataset of which some split is held out or left out."""
-    return any(facts_of(file).keys() & {"split", "split_by"} for shard in shards for file in shard.files)
-
-
 def without_versions(shards: Iterable[Shard]) -> list[Shard]:
     """Clear the file versions in shards, so that later stages ignore files rewritten with equal content."""
     return [

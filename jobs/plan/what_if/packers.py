@@ -15,19 +15,23 @@ import numpy as np
 import numpy.typing as npt
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.pack.compare import compare
+from nextscale.jobs.pack.exchange import WORK
 from nextscale.jobs.pack.figures import comparison
-from nextscale.jobs.pack.inputs import Choice, TokenFile, read_documents
+from nextscale.jobs.pack.inputs import Choice, SideIndex, TokenFile, read_documents
 from nextscale.jobs.pack.mixture import cost_per_token, wanted_tokens
 from nextscale.jobs.pack.packers import Limits
+from nextscale.jobs.pack.plan import choose_sides
 from nextscale.jobs.pack.records import NOT_SELECTED, REASONS, Cost, Records, make_salt, shuffle_keys
 from nextscale.jobs.pack.run import make_request
 from nextscale.jobs.pack.settings import Packing
 from nextscale.jobs.pack.show import packer_bars
+from nextscale.jobs.pack.steps import Steps
 from nextscale.jobs.plan.what_if.settings import ComparePackersSettings
 
 SAMPLE = 500_000
@@ -41,8 +45,12 @@ def run(spec: JobSpec[ComparePackersSettings], report: Reporter) -> Manifest:
         UserError: a portion of the mixture has no document that fits in a pack.
     """
     output, pack, ranks = Output(spec.output), spec.settings.pack, spec.settings.ranks
-    request = make_request(pack, spec.inputs, spec.seed)
-    documents, place = read_sample(request.files, request.choice, report), f"stage {pack.stage_name!r}"
+    request = make_request(pack, spec.inputs, spec.seed, spec.ancestors)
+    scratch = Output(storage.join(output.uri, WORK))
+    request, sides, _ = choose_sides(request, Steps(scratch, report, spec.resources))
+    index = sides.load()
+    storage.tidy(scratch.uri)
+    documents, place = read_sample(request.files, request.choice, index, report), f"stage {pack.stage_name!r}"
     limits, reasons = choose(
         documents, request.cost, request.packing, request.mixture.weights, spec.seed, place
     )
@@ -59,7 +67,9 @@ def run(spec: JobSpec[ComparePackersSettings], report: Reporter) -> Manifest:
     return commit(spec, (), counts, {"packers": by_name, "tokens": int(used.tokens.sum())})
 
 
-def read_sample(files: Sequence[TokenFile], choice: Choice, report: Reporter, size: int = SAMPLE) -> Records:
+def read_sample(
+    files: Sequence[TokenFile], choice: Choice, sides: SideIndex, report: Reporter, size: int = SAMPLE
+) -> Records:
     """Read a sample of about `size` documents, chosen by a hash of their ids and sorted by id.
 
     Only one token file is in memory at a time. The `reason` field marks the documents that are held out or
@@ -68,7 +78,7 @@ def read_sample(files: Sequence[TokenFile], choice: Choice, report: Reporter, si
     share = min(1.0, size / max(1, sum(file.rows for file in files)))
     parts = []
     for number, file in enumerate(files, start=1):
-        documents, _ = read_documents(file, choice)
+        documents = read_documents(file, choice, sides).records
         keys = shuffle_keys(documents["id"], make_salt(choice.seed, "what if"))
         parts.append(documents[keys / 2.0**64 <= share])
         report.progress(number, len(files), "files")

@@ -20,6 +20,7 @@ from nextscale.infra.outputs.document import Document, TextSegment, parse_id
 from nextscale.infra.outputs.splits import SPLIT
 from nextscale.jobs.common.formats.curated_tars import Media
 from nextscale.jobs.common.formats.schemas import (
+    CONTENTS,
     DocumentTokens,
     SegmentTokens,
     choose_tokens_schema,
@@ -32,6 +33,7 @@ from nextscale.jobs.common.runtime.attempts import die
 from nextscale.jobs.common.runtime.decoding import DecodingBudget, decoding_threads
 from nextscale.jobs.common.runtime.unit_progress import advance_to
 from nextscale.jobs.tokenize.extract.codes import Codes, PictureEncoder, bucketed
+from nextscale.jobs.tokenize.extract.contents import list_contents
 from nextscale.jobs.tokenize.extract.prepare import Picture, Prepared, Refusal, load, prepare
 from nextscale.jobs.tokenize.extract.settings import Views
 from nextscale.jobs.tokenize.extract.views import canvas
@@ -192,7 +194,7 @@ class Encoder:
             )
             for n, (loss, picture) in enumerate(zip(losses, prepared.pictures, strict=True))
         )
-        return self._build_row(prepared.document, images)
+        return self._build_row(prepared.document, images, [one.signature for one in prepared.pictures])
 
     def replace_texts(self, row: dict[str, Any], document: Document) -> dict[str, Any]:
         """Build a document's row from the earlier row of a document that differs only in its texts."""
@@ -202,9 +204,11 @@ class Encoder:
             images.append(next(stored))
             if self.read_again and segment.loss and segment is not document.segments[-1]:
                 next(stored)
-        return self._build_row(document, iter(images))
+        return self._build_row(document, iter(images), [one["signature"] for one in row[CONTENTS.name]])
 
-    def _build_row(self, document: Document, images: Iterator[SegmentTokens]) -> dict[str, Any]:
+    def _build_row(
+        self, document: Document, images: Iterator[SegmentTokens], signatures: Sequence[bytes | None]
+    ) -> dict[str, Any]:
         segments: list[SegmentTokens] = []
         last = document.segments[-1]
         for before, segment in zip((None, *document.segments), document.segments, strict=False):
@@ -222,6 +226,7 @@ class Encoder:
         made = DocumentTokens(document.sample_id, document.family, tuple(segments))
         size = self._size(made)
         row = to_row(made, *size, document.origins)
+        row[CONTENTS.name] = list_contents(document, signatures)
         if self.text.markers:
             dialogue = as_dialogue(made, self.text)  # text-only documents are returned unchanged
             row["dialogue_tokens"], row["dialogue_pairs"] = size if dialogue is made else self._size(dialogue)

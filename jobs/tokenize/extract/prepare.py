@@ -25,6 +25,7 @@ from nextscale.jobs.common.media.images import (
     get_full_size,
     require_size,
 )
+from nextscale.jobs.common.media.signatures import sign_image
 from nextscale.jobs.common.runtime.ahead import Load
 from nextscale.jobs.common.runtime.attempts import UNEXPECTED, die
 from nextscale.jobs.tokenize.extract.settings import Views
@@ -79,6 +80,7 @@ class Picture:
     pixels_HW3: npt.NDArray[np.uint8]
     predicted: bool
     views: Views | None = field(default=None, kw_only=True)
+    signature: bytes | None = field(default=None, kw_only=True)
 
 
 @dataclass(frozen=True)
@@ -139,4 +141,10 @@ def _picture(
     schedule = nearest(schedules, *get_full_size(picture))
     if image.loss:
         require_size(picture, schedule.width, schedule.height)
-    return Picture(schedule, np.asarray(fit_to(picture, canvas(schedule, views))), image.loss, views=views)
+    return Picture(
+        schedule,
+        np.asarray(fit_to(picture, canvas(schedule, views))),
+        image.loss,
+        views=views,
+        signature=sign_image(picture),
+    )

@@ -29,7 +29,8 @@ _READS_SHOWN = 6
 
 _HELD_OUT_TEXTS = {
     "held_out": "held out for validation",
-    "near_held_out": "set aside, because one of its inputs is held out",
+    "near_held_out": "set aside, because it shows held-out content",
+    "test_copy": "set aside, because it shows an image or a text of the test split",
 }
 """The text for each reason of packing that keeps a sound document out of training, to protect validation."""
 

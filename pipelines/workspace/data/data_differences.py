@@ -32,8 +32,7 @@ from nextscale.pipelines.workspace.models.model_data import PackedData
 
 Change = Literal["added", "removed", "changed"]
 
-_HELD_OUT = ("held_out", "near_held_out")
-_USABLE = pa.array([None, "over_mixture", *_HELD_OUT])
+_USABLE = pa.array([None, "over_mixture", "held_out", "near_held_out"])
 """The reasons in a catalogue of packs with which a document still belongs to the data."""
 
 _DERIVED = r"(#t=[0-9.]+-[0-9.]+|#edit-[0-9]+|#in-context)+$"
@@ -44,7 +43,7 @@ _MAX_NAMED = 3
 _LIMITS = {"memory_limit": "400MB", "threads": 2, "preserve_insertion_order": False}
 
 _TABLES = """
-CREATE TABLE usable (side TINYINT, sample_id UBIGINT, is_held_out BOOLEAN);
+CREATE TABLE usable (side TINYINT, sample_id UBIGINT);
 CREATE TABLE shared (output INTEGER, sample_id UBIGINT);
 CREATE TABLE listed (
     side TINYINT, output INTEGER, position INTEGER, sample_id UBIGINT, record VARCHAR, content UHUGEINT
@@ -61,8 +60,7 @@ SELECT DISTINCT output FROM shared;
 # A record that keeps some of its documents has changed. The rows of a table move when one is removed, so the
 # same name on the other side is not enough.
 _COMPARE = """
-CREATE OR REPLACE TABLE usable AS
-    SELECT side, sample_id, bool_or(is_held_out) AS is_held_out FROM usable GROUP BY ALL;
+CREATE OR REPLACE TABLE usable AS SELECT DISTINCT * FROM usable;
 CREATE OR REPLACE TABLE listed AS SELECT * EXCLUDE sample_id FROM listed JOIN usable USING (side, sample_id);
 CREATE TABLE unmatched AS SELECT content FROM listed GROUP BY ALL HAVING min(side) = max(side);
 CREATE TABLE missing AS SELECT * EXCLUDE content FROM listed SEMI JOIN unmatched USING (content);
@@ -71,8 +69,7 @@ CREATE TABLE staying AS SELECT record, true AS stays FROM listed SEMI JOIN missi
 CREATE TABLE records AS
     SELECT record,
         CASE WHEN min(side) < max(side) OR bool_or(stays) THEN 'changed'
-            WHEN min(side) = 1 THEN 'added' ELSE 'removed' END AS change,
-        bool_or(side = 0 AND NOT is_held_out) AND bool_or(side = 1 AND is_held_out) AS is_newly_held_out
+            WHEN min(side) = 1 THEN 'added' ELSE 'removed' END AS change
     FROM (FROM missing UNION ALL BY NAME FROM staying) GROUP BY record;
 """
 
@@ -111,12 +108,10 @@ class DataComparison:
 
     def describe(self) -> list[str]:
         """Return a line for each kind of change, with the number of records and the first names."""
-        conditions = {kind: f"change = '{kind}'" for kind in get_args(Change)}
-        conditions["changed and now held out, so that the held-out loss may be too low"] = "is_newly_held_out"
         lines = []
-        for kind, condition in conditions.items():
-            query = f"SELECT count(*), min(record, {_MAX_NAMED}) FROM records WHERE {condition}"
-            ((count, first),) = self._database.execute(query).fetchall()
+        for kind in get_args(Change):
+            query = f"SELECT count(*), min(record, {_MAX_NAMED}) FROM records WHERE change = ?"
+            ((count, first),) = self._database.execute(query, [kind]).fetchall()
             if count:
                 names = ", ".join(one.partition("/")[2] for one in first) + ", ..." * (count > _MAX_NAMED)
                 lines.append(f"{count:,} record{'s' * (count > 1)} {kind}: {names}")
@@ -178,8 +173,7 @@ def _load_usable(database: duckdb.DuckDBPyConnection, sides: Sequence[PackedData
     for side, data in enumerate(sides):
         for rows in data.iter_catalogue("sample_id", "reason"):
             rows = rows.filter(pc.is_in(rows["reason"], _USABLE))
-            rows = rows.append_column("is_held_out", pc.is_in(rows["reason"], pa.array(_HELD_OUT)))
-            _insert(database, "INSERT INTO usable SELECT ?, sample_id, is_held_out FROM given", rows, side)
+            _insert(database, "INSERT INTO usable SELECT ?, sample_id FROM given", rows, side)
 
 
 def _find_unchanged_outputs(

@@ -3,6 +3,7 @@
 import shutil
 from pathlib import Path
 
+import numpy as np
 import pyarrow as pa
 import pytest
 import torch
@@ -33,7 +34,7 @@ from nextscale.jobs.evaluate.judges import EncoderJudge, load_judge
 from nextscale.jobs.evaluate.metrics_table import as_markdown
 from nextscale.jobs.evaluate.real_images import read_split
 from nextscale.jobs.evaluate.settings import Metrics, MetricsSettings, Sampling
-from nextscale.jobs.pack.inputs import _held_out_reasons
+from nextscale.jobs.pack.contents import draw_fractions
 from nextscale.jobs.tokenize.tokenizer.settings import Level
 
 LEAST, SCENES = 8, 40
@@ -62,7 +63,7 @@ def home(tmp_path_factory):
 
 
 def held_out(ids, share):
-    reasons = _held_out_reasons(pa.array([[one] for one in ids], pa.list_(pa.uint64())), share, 0)
+    reasons = draw_fractions(np.array(list(ids), np.uint64), 0) < share
     return {one for one, reason in zip(ids, reasons, strict=True) if reason}
 
 

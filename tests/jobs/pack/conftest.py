@@ -12,15 +12,21 @@ import pyarrow as pa
 import pytest
 from support import publish_tokenizer
 
+from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import Manifest, Output
+from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.formats.schemas import (
-    TOKENS_SCHEMA,
     DocumentTokens,
     SegmentTokens,
+    choose_tokens_schema,
     to_row,
     with_metadata,
 )
+from nextscale.jobs.common.formats.token_readers import PackReader
+from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.pack.run import run
+from nextscale.jobs.pack.settings import Packing, PackSettings
 from nextscale.model.scales import square
 
 SCHEDULE = square([1, 2], 8)
@@ -74,7 +80,6 @@ def write_tokens(tmp_path: Path) -> WriteTokens:
         level: str | None = None,
     ) -> str:
         output = Output(str(tmp_path / "tokens" / family / partition))
-        schema = with_metadata(TOKENS_SCHEMA, [SCHEDULE], {"tokenizer": tokenizer, "level": level})
         entries = []
         sums = {"documents": 0, "tokens": 0, "pairs": 0}
         for number, ids in enumerate(files):
@@ -83,6 +88,9 @@ def write_tokens(tmp_path: Path) -> WriteTokens:
                 to_row(d, tokens, pairs_of(tokens), origins(d.sample_id)) | known(d.sample_id)
                 for d, tokens in made
             ]
+            schema = with_metadata(
+                choose_tokens_schema(rows), [SCHEDULE], {"tokenizer": tokenizer, "level": level}
+            )
             table = pa.Table.from_pylist(rows, schema=schema)
             entries.append(output.publish_table(f"data/unit-{number}.parquet", table))
             sums["documents"] += len(rows)
@@ -103,3 +111,36 @@ def write_tokens(tmp_path: Path) -> WriteTokens:
         return output.uri
 
     return write
+
+
+@pytest.fixture
+def pack_sides(tokenizer, tmp_path_factory, monkeypatch):
+    for name in ("pack_fill", "packer_bars"):
+        monkeypatch.setattr(f"nextscale.jobs.pack.run.{name}", lambda *_: b"")
+
+    def do(folders, seed=0, earlier=None, ancestors=(), **packing):
+        """Pack the token folders by family, and return the output, its metadata and the two sets of ids."""
+        output = str(tmp_path_factory.mktemp("packs"))
+        own = Packing(
+            **{"max_tokens": 128, "held_out": 0.05, "min_held_out": 2, "repeat_scarce": True} | packing
+        )
+        section = PackSettings(
+            stage_name="a", mixture=dict.fromkeys(folders, 1.0), packing=own, model=Model(preset="tiny")
+        )
+        inputs = {f"tokens/{family}": [folder] if folder else [] for family, folder in folders.items()}
+        inputs |= {"tokenizer/joint": [tokenizer]} | ({"packs/before": [earlier]} if earlier else {})
+        spec = JobSpec(
+            asset="packs/a",
+            fingerprint="f",
+            seed=seed,
+            inputs=inputs,
+            output=output,
+            settings=section,
+            ancestors=ancestors,
+        )
+        manifest = run(spec, SilentReporter())
+        readers = (PackReader([output], held_out) for held_out in (False, True))
+        ids = [{one.sample_id for n in range(len(reader)) for one in reader[n]} for reader in readers]
+        return output, manifest.metadata, *ids
+
+    return do

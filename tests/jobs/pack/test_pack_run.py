@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import tarfile
 from collections import Counter
 from collections.abc import Callable, Sequence
 from itertools import islice
@@ -313,23 +312,6 @@ def test_a_run_that_ends_anywhere_goes_on_to_the_same_bytes(
     assert found.hash == whole.hash
     assert found.metadata == whole.metadata
     assert not (tmp_path / "b/work").exists()
-
-
-@pytest.mark.integration
-@pytest.mark.usefixtures("one_by_one", "small_units")
-def test_what_0_1_1_left_half_done_is_resumed(write_tokens, pack, tmp_path):
-    """The archive has this packing as that release left it with `_EndAt(step, 1)`; `place` was `assign`."""
-    with tarfile.open(Path(__file__).with_name("half-done-0.1.1.tar.xz")) as archive:
-        archive.extractall(tmp_path)
-    folders, whole = [write_tokens("d0", IDS)], tmp_path / "whole"
-    expected = pack(folders, whole, held_out=0.2)
-    for output in (tmp_path / step for step in ("assign", "split", "packs")):
-        receipts = {path: path.stat().st_mtime_ns for path in output.glob("units/*")}
-        assert pack(folders, output, held_out=0.2).counts == expected.counts
-        # By content: the bytes of Parquet files name the version of pyarrow.
-        for kind in ("packs", "held-out", "catalogue"):
-            assert packed(output, kind) == packed(whole, kind)
-        assert receipts == {path: path.stat().st_mtime_ns for path in receipts}
 
 
 @pytest.mark.usefixtures("one_by_one", "small_units")

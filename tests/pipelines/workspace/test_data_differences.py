@@ -54,7 +54,6 @@ def test_each_kind_of_change_is_counted_named_and_paged(tmp_path):
             "4 records added: a, b, c, ...",
             "2 records removed: rejected, table#0",
             f"2 records changed: {ODD}, video",
-            f"1 record changed and now held out, so that the held-out loss may be too low: {ODD}",
         ]
         assert [one.source for one in found.read_page(1, 2)] == ["b", "c", "table#0", "video"]
         _, edited, _ = found.read_page(0, 1)

@@ -16,12 +16,13 @@ from nextscale.infra.job import JobSpec, load_job, spec_type
 from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.models.settings import Model
-from nextscale.jobs.pack.inputs import Choice, find_files
+from nextscale.jobs.pack.inputs import Choice, SideIndex, find_files
 from nextscale.jobs.pack.packers import PACKERS
 from nextscale.jobs.pack.portions import Mixture
 from nextscale.jobs.pack.records import FAMILIES, Cost
 from nextscale.jobs.pack.run import run as pack
 from nextscale.jobs.pack.settings import Packing, PackSettings
+from nextscale.jobs.pack.stored_sides import HELD_OUT_SCHEMA, read_held_out
 from nextscale.jobs.plan.what_if.packers import choose, read_sample, run
 from nextscale.jobs.plan.what_if.settings import ComparePackersSettings
 
@@ -48,8 +49,8 @@ def settings(mixture: dict[str, float] = MIXTURE, **packing: Any) -> PackSetting
     )
 
 
-def choice(held_out: float = 0.0, seed: int = 0) -> Choice:
-    return Choice(Mixture(MIXTURE, {}), seed, held_out)
+def choice(seed: int = 0) -> tuple[Choice, SideIndex]:
+    return Choice(Mixture(MIXTURE, {}), seed), SideIndex(HELD_OUT_SCHEMA.empty_table(), None)
 
 
 def spec_of(kind: type[Any], own: Any, folders: Sequence[str], tokenizer: str, output: Path) -> Any:
@@ -69,7 +70,8 @@ def test_the_documents_are_those_that_packing_takes(
 ) -> None:
     packed = pack(spec_of(PackSettings, settings(), folders, tokenizer, tmp_path / "packs"), SilentReporter())
     cost = Cost(packed.metadata["cost_per_position"], packed.metadata["cost_per_pair"])
-    documents = read_sample(find_files(folders), choice(settings().packing.held_out), SilentReporter())
+    sides = SideIndex(read_held_out(str(tmp_path / "packs")), None)
+    documents = read_sample(find_files(folders), choice()[0], sides, SilentReporter())
     limits, reasons = choose(documents, cost, settings().packing, MIXTURE, 0, "here")
     assert limits.cost == pytest.approx(packed.metadata["budget_cost"])
     kept = {
@@ -110,13 +112,13 @@ def test_what_is_asked_for_changes_the_answer(folders: list[str], tokenizer: str
 
 def test_a_large_stage_is_sampled_by_ids(folders: list[str]) -> None:
     files = find_files(folders)
-    whole = read_sample(files, choice(), SilentReporter())
-    part = read_sample(files, choice(), SilentReporter(), size=400)
-    fewer = read_sample(files[:1], choice(), SilentReporter(), size=files[0].rows * 400 // len(whole))
+    whole = read_sample(files, *choice(), SilentReporter())
+    part = read_sample(files, *choice(), SilentReporter(), size=400)
+    fewer = read_sample(files[:1], *choice(), SilentReporter(), size=files[0].rows * 400 // len(whole))
     assert 300 < len(part) < 500
     assert set(part["id"].tolist()) < set(whole["id"].tolist())
     assert np.isin(fewer["id"], part["id"]).mean() > 0.95, "other files do not decide which ids are taken"
-    assert len(read_sample(files, choice(seed=1), SilentReporter(), size=400)) != len(whole)
+    assert len(read_sample(files, *choice(seed=1), SilentReporter(), size=400)) != len(whole)
 
 
 def test_a_family_that_cannot_be_packed_is_one_line(
