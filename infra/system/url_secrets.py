@@ -10,6 +10,8 @@ _URL = re.compile(r"(?<=[a-zA-Z\d]://)[^\s\"<>`\\]+")
 
 # A password may hold unescaped delimiters. After a colon, digits and a delimiter are a port instead.
 _USER = re.compile(r"[\w.~%+!$*=&@-]*(?::(?!\d*(?:[/?#,;)]|$))[!-?A-~]*)?@(?:[\w.~%+!$*=&-]*@)*", re.ASCII)
+_PUBLIC_LOGIN = re.compile(r"(?<=ssh://)git@(?![^/]*@)")
+"""The pattern for the login that all users of a Git host share, and without which the URL does not work."""
 _AZURE_SCHEMES = ("abfs://", "abfss://", "wasb://", "wasbs://")
 """The schemes in which the name before an `@` is a storage container."""
 
@@ -55,7 +57,7 @@ def _clean_text(text: str, depth: int) -> str:
     def clean(found: re.Match[str]) -> str:
         # A proxy's or an archive's URL contains another URL.
         parts = found[0].split("://")
-        if not text.endswith(_AZURE_SCHEMES, 0, found.start()):
+        if not (text.endswith(_AZURE_SCHEMES, 0, found.start()) or _PUBLIC_LOGIN.match(text, found.start())):
             parts = [part[user.end() :] if (user := _USER.match(part)) else part for part in parts]
         return _clean_parameters("://".join(parts), depth)
 

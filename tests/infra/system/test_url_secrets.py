@@ -25,6 +25,8 @@ CLEANED = {
     "https://a.test/#access_token=abc&state=1": "https://a.test/#state=1",
     "https://a.test/a;jsessionid=abc?id=1": "https://a.test/a?id=1",
     "https://ghp_abc@a.test:8000/a@b": "https://a.test:8000/a@b",
+    "git+ssh://git:hunter2@a.test/b.git": "git+ssh://a.test/b.git",
+    "git+https://ghp_abc@a.test/b.git": "git+https://a.test/b.git",
     "postgresql://jane:p@ss@db.test/runs": "postgresql://db.test/runs",
     "ftp://jane@b.test:a/b#c@[::1]:21/a": "ftp://[::1]:21/a",
     "https://a.test/?u=https%3A%2F%2Fj%3Ap%40b.test%2F%3Ftoken%3Da&w=1": "https://a.test/?u=https%3A%2F%2Fb.test%2F&w=1",
@@ -42,6 +44,8 @@ UNCHANGED = [
     "https://a.test,ann@b.test",
     "https://a.test，联系ann@b.test",
     "hf://datasets/owner/name@0123abc/data",
+    "git+ssh://git@a.test/owner/name.git@v1",
+    "ssh://git@a.test:22/name.git",
     "abfss://photos@account.dfs.core.windows.net/a",
     "set token=abc, or ask ann@b.test?password=no",
 ]
