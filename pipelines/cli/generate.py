@@ -11,7 +11,6 @@ from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from dataclasses import dataclass, replace
 from enum import StrEnum
-from os.path import lexists
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, cast
 
@@ -22,8 +21,9 @@ from nextscale.jobs.generate.options import Options, checked
 from nextscale.pipelines.cli.arguments import generate_options as flags
 from nextscale.pipelines.cli.arguments.options import HomeOption, ModelOption, StageOption
 from nextscale.pipelines.cli.arguments.output_file import (
+    DEFAULT_STEM,
     NothingWritten,
-    iter_numbered,
+    find_default_output,
     require_writable,
     write_new_files,
 )
@@ -46,8 +46,6 @@ class Mode(StrEnum):
 
 
 _ONE_IMAGE = (Mode.picture, Mode.think)
-
-_DEFAULT_STEM = "out"
 
 
 @flags.with_sampling_flags
@@ -172,7 +170,7 @@ def _output(out: Path | None, mode: Mode) -> Path:
     if out and mode is Mode.text:
         print("warning: --text prints its result, and writes nothing to --out", file=sys.stderr)
     suffix = ".md" if mode is Mode.interleaved else ".png"
-    out = out or next(path for path in iter_numbered(Path(f"{_DEFAULT_STEM}{suffix}")) if not lexists(path))
+    out = out or find_default_output(suffix)
     if re.match(r"[a-z0-9]+:/", str(out)):
         raise UserError("only a local path can be written", "--out", "Copy the files to the store afterwards")
     if mode is Mode.interleaved or (mode is not Mode.text and not _is_folder(out)):
@@ -289,5 +287,5 @@ def _write(generation: Generation, mode: Mode, out: Path, replaces: bool) -> Non
         for name, content in render(out).items():
             publish_bytes(str(out.with_name(name)), content)
     else:
-        out = write_new_files(out.with_stem(_DEFAULT_STEM), render)
+        out = write_new_files(out.with_stem(DEFAULT_STEM), render)
     print(out)

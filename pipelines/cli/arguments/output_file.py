@@ -14,6 +14,9 @@ from nextscale.infra.files import storage
 UNFINISHED = ".unfinished"
 """The name of the staging folder inside a new output folder. It remains only after an interruption."""
 
+DEFAULT_STEM = "out"
+"""The name of the file that `generate` writes without `-o`, before its number and its extension."""
+
 _FORMS = {".png": ("image", "PNG"), ".md": ("document", "Markdown")}
 
 
@@ -56,6 +59,11 @@ def iter_numbered(path: Path) -> Iterator[Path]:
     """Yield a path and then its numbered forms without end: `out.png`, `out-2.png`, `out-3.png` and so on."""
     yield path
     yield from (path.with_stem(f"{path.stem}-{number}") for number in count(2))
+
+
+def find_default_output(suffix: str) -> Path:
+    """Return the file that `generate` writes without `-o`: the first free one of `out`, `out-2` and so on."""
+    return next(path for path in iter_numbered(Path(f"{DEFAULT_STEM}{suffix}")) if not os.path.lexists(path))
 
 
 def write_new_files(wanted: Path, render: Callable[[Path], Mapping[str, bytes]]) -> Path:

@@ -16,6 +16,7 @@ from nextscale.pipelines.api.console import (
     title,
 )
 from nextscale.pipelines.api.suggested_commands import command, shorten_path
+from nextscale.pipelines.cli.arguments.output_file import find_default_output
 from nextscale.pipelines.cli.formatting.summary_counts import describe_counts, print_counts
 from nextscale.pipelines.cli.formatting.summary_families import OWN_IMAGE
 from nextscale.pipelines.cli.formatting.summary_held_out import (
@@ -182,7 +183,7 @@ def _next_steps(
     """
     if made.is_experiment:
         if trained:
-            yield "generate", ["generate", trained.prompt(), "--model", trained.name, "-o", "out.png"]
+            yield "generate", ["generate", trained.prompt(), "--model", trained.name]
             yield "adopt it", ["adopt", trained.name]
         yield "web UI", ["up"]
         return
@@ -192,12 +193,12 @@ def _next_steps(
         # By default, `generate` uses the last finished stage, which may not be this stage.
         stage = [] if trained.stage == made.recipe.trainings[-1] else ["--stage", trained.stage]
         # The path of a held-out image is long, so the brief command takes the result of the first command.
-        image = None if verbose else "out.png" if trained.samples() else OWN_IMAGE
+        image = None if verbose else str(find_default_output(".png")) if trained.samples() else OWN_IMAGE
         tasks = list(trained.list_task_commands(image))
         if not verbose:
             tasks = sorted(tasks, key=lambda task: "--text" in task[1])[:1]
         if trained.samples() or not tasks:
-            yield "generate", ["generate", trained.prompt(), *stage, "-o", "out.png"]
+            yield "generate", ["generate", trained.prompt(), *stage]
         yield from tasks
     elif any(one.asset == "t2i/captioned" for one in made.outputs) and not has_placeholder(made.recipe):
         yield "export data", ["export-dataset", "-o", "dataset"]

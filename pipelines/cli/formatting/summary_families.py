@@ -57,8 +57,7 @@ def list_task_commands(folder: str, image: str | None = None) -> Iterator[tuple[
                 "--image",
                 image or (OWN_IMAGE if storage.is_remote(place) else shorten_path(place)),
             ]
-        result = "result.png" if image else "out.png"
-        yield label, [*arguments, *(["-o", result] if row["target_path"] else ["--text"])]
+        yield label, arguments if row["target_path"] else [*arguments, "--text"]
 
 
 def _uses_input(figures: Mapping[str, Any]) -> bool:

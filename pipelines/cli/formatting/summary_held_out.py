@@ -76,7 +76,7 @@ def describe_rises(made: RunResult, stages: list[WatchedStage], prompt: str) -> 
         for option, rises in by_option.items():
             yield from (f"warning: training/{stage.name}: {rise}" for rise in rises)
             if option:
-                generate = command(made.home, "generate", prompt, *option, "-o", "out.png")
+                generate = command(made.home, "generate", prompt, *option)
                 yield f"  to use the model with the lower loss: {generate}"
         if recovered:
             yield f"the held-out loss of {', '.join(recovered)} rose in {stage.name}, and has recovered"

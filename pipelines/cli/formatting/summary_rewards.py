@@ -55,7 +55,7 @@ def reward_lines(made: RunResult, prompt: str, verbose: bool = True) -> Iterator
         earlier = name_of(folders[f"training/{stage}"])
         # `--stage` refers to the home's recipe, which an experiment leaves unchanged.
         option = ["--model", earlier] if made.is_experiment else ["--stage", stage]
-    generate = command(made.home, "generate", prompt, *option, "-o", "out.png")
+    generate = command(made.home, "generate", prompt, *option)
     if verbose:
         yield f"  The model before GRPO is {earlier}. To use it: {generate}"
     else:

@@ -207,7 +207,7 @@ def test_the_summary_names_the_earlier_model_only_if_the_judge_got_clearly_worse
     summary, verdict = summarise("worse", 20)
     assert "The judge taste got clearly worse" in summary
     assert f"The model before GRPO is {stage}/01234567" in summary
-    assert f"generate 'a cat' --stage {stage} -o out.png" in summary
+    assert f"generate 'a cat' --stage {stage} --home" in summary
     assert verdict.startswith("taste got clearly worse")
     for name, bonus in (("level", 0.1), ("better", -20)):
         summary, verdict = summarise(name, bonus)
@@ -216,7 +216,7 @@ def test_the_summary_names_the_earlier_model_only_if_the_judge_got_clearly_worse
         assert "--stage" not in summary
         assert len(brief[name]) == 1
     assert "taste fell, " in brief["worse"][0]
-    assert f"--stage {stage} -o out.png" in brief["worse"][-1]
+    assert f"--stage {stage} --home" in brief["worse"][-1]
     assert "taste rose, " in brief["better"][0]
     assert "taste" in brief["level"][0].partition("no clear change in ")[2]
 

@@ -60,13 +60,13 @@ def test_the_start_is_that_of_the_first_stage_with_the_same_documents(finish, do
 def test_the_previous_stage_is_offered_if_the_start_was_best(finish):
     warning, offer = list_rises(made := finish([5, 3.31], [3.31, 5.59]))
     assert warning.startswith(f"warning: training/{SECOND}: the held-out loss of edit has risen from 3.31 ")
-    assert f"generate cat --stage {FIRST} -o out.png" in offer
-    assert f"--model {FIRST}/01234567 -o" in list_rises(replace(made, is_experiment=True))[1]
+    assert f"generate cat --stage {FIRST} --home" in offer
+    assert f"--model {FIRST}/01234567 --home" in list_rises(replace(made, is_experiment=True))[1]
 
 
 def test_the_base_is_offered_if_no_later_stage_recovers(finish):
     _, offer = list_rises(finish([3, 5], [5, 4.9]))
-    assert "generate cat --model my-base -o out.png" in offer
+    assert "generate cat --model my-base --home" in offer
 
 
 @pytest.mark.parametrize("losses", [([3, 5, 3], [3, 3]), ([3, 5], [5, 3])])

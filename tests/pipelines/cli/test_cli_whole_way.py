@@ -138,7 +138,7 @@ def test_a_second_run_makes_nothing_anew(first: CompletedProcess[str], home: Pat
     assert Image.open(home.parent / said["samples"]).width > 32
     program, *arguments = shlex.split(said["generate"])
     assert Path(shutil.which(program)).samefile(COMMAND)
-    assert call_in(home, *arguments).stdout == "out.png\n"
+    assert [call_in(home, *arguments).stdout for _ in range(2)] == ["out.png\n", "out-2.png\n"]
     assert {path: path.stat().st_mtime_ns for path in home.rglob("data/*")} == before
 
 
@@ -147,7 +147,7 @@ def test_the_listing_and_the_commands_suit_the_selection(first, home):
     said = call_in(home, "run", "--select", "training/alignment", "--verbose").stdout
     assert all(f"\n{stage} " in said for stage in ("t2i/scored", "tokenizer/joint", "training/alignment"))
     assert "\nmodel: alignment/" in said
-    assert f"--stage alignment -o out.png --home {shlex.quote(str(home))}\n" in said
+    assert f"--stage alignment --home {shlex.quote(str(home))}\n" in said
 
 
 def test_status_reads_the_same_counts(first: CompletedProcess[str], home: Path) -> None:
