@@ -49,7 +49,7 @@ from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.common.recipe.added_stages import adapt_packing_defaults, check_added_stages
 from nextscale.jobs.common.recipe.code_revisions import CodeRevisions
 from nextscale.jobs.common.recipe.fit_section import FitSection
-from nextscale.jobs.common.recipe.implied import fill_implied_defaults
+from nextscale.jobs.common.recipe.implied import fill_implied_defaults, list_chosen_keys
 from nextscale.jobs.common.recipe.includes import Includes, parse_recipe
 from nextscale.jobs.common.recipe.inherited import inherit
 from nextscale.jobs.common.recipe.nightly_section import Nightly
@@ -482,7 +482,8 @@ class Recipe(Section):
         context = info.context or {}
         written, overridden = context.get("written", {}), context.get("overridden", ())
         values = inherit(with_one_length(values, overridden), written, context.get("home"), overridden)
-        values = keep_chosen_mixtures(values, context.get("chosen", overridden))
+        chosen = list_chosen_keys(values, context.get("unchosen", written), context.get("chosen", overridden))
+        values = keep_chosen_mixtures(values, chosen)
         values = fill_implied_defaults(values, overridden)
         notices = check_added_stages(values, written, overridden)
         recipe = handler(

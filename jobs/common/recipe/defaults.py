@@ -26,7 +26,7 @@ def find_default(values: Any, key: str) -> Any:
         if kind is None:
             return None
         if get_origin(kind) is dict:
-            annotation, default = get_args(kind)[1], None
+            annotation, default = get_args(kind)[1], default.get(name) if isinstance(default, dict) else None
         else:
             field = kind.model_fields[name]
             annotation, default = field.annotation, get_default(field)

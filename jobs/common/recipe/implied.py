@@ -7,11 +7,14 @@ and any object, including validated sections, if they come from Python.
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator
+from contextlib import suppress
 from typing import Any
 
 from pydantic import BaseModel
 
+from nextscale.infra.config.section import get_default
 from nextscale.infra.families import FAMILY_SPECS
+from nextscale.jobs.train.settings import Stage
 
 Values = dict[str, Any]
 
@@ -38,6 +41,25 @@ def fill_implied_defaults(values: Values, overridden: Collection[str] = ()) -> V
         return {"metrics": None, "data_cards": False} | values
     # A benchmark of that name has the same asset key as the section `metrics`.
     return {"metrics": None} | values if "metrics" in _list_given(values.get("benchmarks")) else values
+
+
+def list_chosen_keys(values: Values, before: Values, overridden: Collection[str]) -> list[str]:
+    """Return the overridden keys, with the keys of mixtures replaced by those of the weights that changed.
+
+    Args:
+        values: the values with the overrides, before validation.
+        before: the values without the overrides.
+    """
+    chosen = [key for key in overridden if key.split(".")[2:3] != ["mixture"]]
+    for stage in _list_given(values.get("stages")):
+        path = f"stages.{stage}.mixture"
+        old = _list_given(next(find_at_path(before, path), get_default(Stage.model_fields["mixture"])))
+        for name, weight in _list_given(next(find_at_path(values, path), None)).items():
+            is_set = path in overridden or f"{path}.{name}" in overridden
+            with suppress(TypeError, ValueError, OverflowError):  # Validation will report the weight.
+                if is_set and float(weight) != float(old.get(name, 0)):
+                    chosen.append(f"{path}.{name}")
+    return chosen
 
 
 def list_optional_sources(values: Values) -> list[str]:

@@ -15,6 +15,7 @@ from fastapi import HTTPException
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.recipe.merge import is_same_value
 from nextscale.jobs.common.training.reporting.run_files import weights_name
 from nextscale.pipelines.pages.common.home_models import find_home_model, open_for_request
 from nextscale.pipelines.pages.common.snapshot import Snapshot
@@ -142,7 +143,7 @@ def _collect_changes(
 
     If any weight of the mixture differs, all of its weights are returned.
     """
-    changed = [field for field, text in chosen.items() if text != defaults[field]]
+    changed = [field for field, text in chosen.items() if not is_same_value(text, defaults[field])]
     given = {field: values[field, chosen[field]] for field in changed if not field.startswith(_SHARE)}
     if len(given) < len(changed):
         shares = (field for field in chosen if field.startswith(_SHARE))

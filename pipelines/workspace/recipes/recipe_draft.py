@@ -161,7 +161,8 @@ class Draft:
             **self.defaults.context,
             "written": self.written | {"anchored": targets},
             "overridden": [one.key for one in _join(layers)],
-            "chosen": self._list_chosen_keys(),
+            "chosen": [one.key for one in _join(self._list_user_layers())],
+            "unchosen": self._merge(self._automatic_layers, []).values,
             "given": [one.key for one in self.given],
             "is_quiet": not warns,
         }
@@ -172,11 +173,6 @@ class Draft:
         """Return `path:line` of a dotted key in the recipe's file, or in a file that it includes."""
         file = self.layers.file
         return locate_key(file.text, file.path, file.included, key)
-
-    def _list_chosen_keys(self) -> list[str]:
-        """Return the keys that the user has set, except mixture weights that the user left unchanged."""
-        keys = (one.key for one in _join(self._list_user_layers()))
-        return [key for key in keys if ".mixture" not in key or self.find_changed([key])]
 
     def _merge(self, automatic: Sequence[Layer], own: Sequence[Layer]) -> Merged:
         layers = [Layer("file", self.layers.file.kept), *automatic, *own]

@@ -7,6 +7,7 @@ import warnings
 
 import pytest
 import torch
+import yaml
 from PIL import Image
 from tests.published import replace_local_folder
 from tests.releases.fingerprints import of_asset, of_sources
@@ -22,12 +23,13 @@ from nextscale.infra.plugins.trust import is_trusted
 from nextscale.jobs.common.recipe import includes
 from nextscale.jobs.common.recipe.merge import flatten, get_value
 from nextscale.pipelines.api.announcements import describe_unused_sources
-from nextscale.pipelines.project import project_from_environment
+from nextscale.pipelines.project import load_recipe, project_from_environment
 from nextscale.pipelines.workspace.home import Workspace, resume
 from nextscale.pipelines.workspace.recipes import drafting
 from nextscale.pipelines.workspace.recipes.drafting import SHIPPED, adopt_recipe, shipped_recipes
 from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 from nextscale.pipelines.workspace.recipes.recipe_changes import list_changes, to_json
+from nextscale.pipelines.workspace.recipes.variants import apply_changes
 
 IMAGES, STEPS = "sources.t2i.uri=images", "stages.pretrain.steps"
 MAX_PACKS = "stages.pretrain.packing.max_packs"
@@ -92,10 +94,22 @@ def test_setting_a_key_to_its_value_changes_nothing(name, count):
 @pytest.mark.chaos
 @pytest.mark.parametrize("command", [*FITTED, ("finetune", "sources.t2i=null", VIDEOS)], ids=" ".join)
 def test_no_key_of_a_fitted_recipe_changes_anything_when_set_to_its_value(command):
-    # A weight of the default mixture counts as chosen. Changing that would make such homes train again.
-    chosen = {"stages.finetune.mixture.t2i": {"stages.finetune.readings.rebalance": False}}
-    found = find_keys_that_change_something(command[0], command[1:], 10_000)
-    assert found == (chosen if FLOWERS in command else {})
+    assert find_keys_that_change_something(command[0], command[1:], 10_000) == {}
+
+
+@pytest.mark.parametrize("setting", ["mixture.t2i={}", "mixture={{t2i: {}}}"])
+@pytest.mark.parametrize(("weight", "is_limited"), [(1, True), (2, False)])
+def test_only_another_weight_turns_the_limits_off(setting, weight, is_limited):
+    setting = f"stages.finetune.{setting.format(weight)}"
+    before, (key, text) = run("finetune", IMAGES), setting.split("=")
+    recipes = {
+        "named": read("finetune", IMAGES, setting).recipe,
+        "stored": read(None, setting).recipe,
+        "variant": apply_changes(before, {key: yaml.safe_load(text)}, "recipe.yaml", "home"),
+        "file": load_recipe(str(SHIPPED / "finetune.yaml"), [setting]),
+    }
+    found = {way: one.stages["finetune"].readings.rebalance for way, one in recipes.items()}
+    assert found == dict.fromkeys(recipes, is_limited)
 
 
 def test_that_check_notices_a_recipe_whose_format_loses_defaults(tmp_path):
