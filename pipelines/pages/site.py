@@ -19,6 +19,7 @@ from fastapi.responses import HTMLResponse
 from nextscale.assets.home.corrections import read_corrections
 from nextscale.infra.errors import UserError
 from nextscale.infra.launching.job_progress import format_duration
+from nextscale.infra.system.url_secrets import remove_url_secrets
 from nextscale.pipelines.pages.common.commands import Commands
 from nextscale.pipelines.pages.common.snapshot import SnapshotCache
 from nextscale.pipelines.pages.data.catalogues import Catalogues
@@ -77,8 +78,12 @@ class Site:
             self.reload()
 
     def page(self, template: str, status: int = 200, **values: Any) -> HTMLResponse:
-        """Render a template as an HTML response. All values are HTML-escaped."""
-        return HTMLResponse(_TEMPLATES.get_template(f"{template}.html").render(site=self, **values), status)
+        """Render a template as an HTML response. All values are HTML-escaped.
+
+        The read-only UI is shared with other people, so its pages lack the secrets of URLs.
+        """
+        templates = _SHARED_TEMPLATES if self.read_only else _TEMPLATES
+        return HTMLResponse(templates.get_template(f"{template}.html").render(site=self, **values), status)
 
 
 async def _site(request: Request) -> Site:
@@ -106,6 +111,13 @@ def _readable(value: Any) -> str:
     return f"{value:,.0f}" if abs(value) >= 1000 else f"{value:.4g}"
 
 
+def _hide_secrets(value: object) -> object:
+    """Remove the secrets of URLs from a value that a template prints. HTML stays marked as HTML."""
+    if (cleaned := remove_url_secrets(text := str(value))) == text:
+        return value
+    return type(value)(cleaned) if isinstance(value, str) else cleaned
+
+
 _TEMPLATES = jinja2.Environment(
     loader=jinja2.FileSystemLoader([_FOLDER / "templates", *sorted(_FOLDER.glob("*/templates"))]),
     autoescape=True,
@@ -125,3 +137,4 @@ _TEMPLATES.filters |= {
     "yaml": format_yaml,
     "duration": format_duration,
 }
+_SHARED_TEMPLATES = _TEMPLATES.overlay(finalize=_hide_secrets)

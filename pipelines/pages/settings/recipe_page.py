@@ -8,6 +8,7 @@ from typing import Annotated
 from fastapi import APIRouter, Form, Query, Response
 from fastapi.responses import RedirectResponse
 
+from nextscale.infra.system.url_secrets import remove_url_secrets
 from nextscale.pipelines.pages.settings.setting_edits import describe_conflict
 from nextscale.pipelines.pages.site import Here
 from nextscale.pipelines.workspace.home import resume
@@ -28,9 +29,10 @@ def recipe(site: Here, key: Annotated[str, Query(max_length=200)] = "") -> Respo
 
 @routes.get("/recipe.yaml")
 def download(site: Here) -> Response:
-    """Return the short recipe that `nextscale recipe -o` writes."""
+    """Return the short recipe that `nextscale recipe -o` writes, without the secrets of its URLs."""
+    text = remove_url_secrets(format_recipe_file(resume(site.home.uri)))
     headers = {"Content-Disposition": 'attachment; filename="recipe.yaml"'}
-    return Response(format_recipe_file(resume(site.home.uri)), media_type="application/yaml", headers=headers)
+    return Response(text, media_type="application/yaml", headers=headers)
 
 
 @routes.post("/recipe/unset")

@@ -2,6 +2,7 @@
 
 import io
 import json
+import re
 
 import numpy as np
 import pyarrow.parquet as pq
@@ -10,6 +11,7 @@ import webdataset
 from PIL import Image, ImageOps
 from tests.jobs.common.media.test_stripping import CREDITS, SECRET, from_a_phone, has_latitude
 from tests.jobs.curate.t2i.clean import texture
+from tests.pipelines.pages.test_pages import visit
 
 import nextscale
 from nextscale.jobs.curate.redaction.settings import Redaction
@@ -142,3 +144,14 @@ def test_the_recipe_chooses_the_placeholder(settings, address, author):
         "author": author,
         "origin": PLAIN,
     }
+
+
+def test_visitors_of_the_shared_ui_see_no_secrets_of_urls(root):
+    def read_record(read_only):
+        with visit(str(root / "home"), read_only=read_only) as visitor:
+            return visitor.read("/record/t2i/captioned", source="turned.jpg", drop="t2i-0000")
+
+    assert "hunter2" in read_record(False)
+    shared = read_record(True)
+    assert "https://example.org/2.jpg" in shared
+    assert not re.search("hunter2|5ec7e7", shared)

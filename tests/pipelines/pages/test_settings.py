@@ -9,6 +9,7 @@ from tests.pipelines.pages.test_pages import Visitor, addresses, visit
 
 from bench.data.hearts_data import write_hearts
 from nextscale.pipelines.pages.settings.setting_fields import list_fields
+from nextscale.pipelines.pages.training.launch_form import fields_of, read_sweep
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.recipes.drafting import begin
 
@@ -145,3 +146,24 @@ def test_an_inspection_survives_reloading_but_cannot_undo_a_later_edit(visitor):
     assert "has changed since this inspection" in visitor.post(offer).text
     assert addresses(visitor.read(address), "/start", "action")[0] != offer
     assert "Choose a recipe" not in visitor.read(f"{address}-expired")
+
+
+@pytest.mark.parametrize(("weight", "is_changed"), [("0.870", False), ("0.5", True)])
+def test_a_value_that_is_only_written_differently_is_no_change_of_a_launch(visitor, weight, is_changed):
+    workspace = resume(visitor.site.home.uri)
+    fields = fields_of(workspace.recipe, "pretrain")
+    share = next(field for field in fields if field.endswith("t2i"))
+    form = {"stage": "pretrain", share: weight, "learning_rate": f"{float(fields['learning_rate']):e}"}
+    sweep = read_sweep(workspace, visitor.site.home.look(), form)
+    assert (list(sweep.trials[0].given.to_dict()), sweep.adopts) == (["mixture"] * is_changed, not is_changed)
+    assert sweep.apply(sweep.trials[0]).recipe.stages["pretrain"].readings.rebalance != is_changed
+
+
+def test_the_downloaded_recipe_has_no_secrets_of_urls(tmp_path):
+    vlm = "vlm={kind: openai, model: m, base_url: 'https://jane:hunter2@a.test/v1?token=5ec7e7&version=2'}"
+    home = begin(str(tmp_path / "home"), "demo", [vlm]).home
+    with visit(home) as visitor:
+        (tmp_path / "mine.yaml").write_text(visitor.get("/recipe.yaml").text)
+    assert "hunter2" in resume(home).recipe.vlm.base_url
+    again = begin(str(tmp_path / "other"), str(tmp_path / "mine.yaml"))
+    assert again.recipe.vlm.base_url == "https://a.test/v1?version=2"
