@@ -258,7 +258,7 @@ def find_copies(
 ) -> list[Copy]:
     """Return the duplicates of the forgotten records that will remain, so that the user can review them.
 
-    These are the mirrored, cropped and framed copies that curation has not rejected in the records' favour,
+    These are the cropped and framed copies that curation has not rejected in the records' favour,
     the records' semantic duplicates, and the samples that curation has kept in the records' place.
 
     Args:

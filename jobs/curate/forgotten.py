@@ -1,4 +1,4 @@
-"""Recognise images that were taken down ("forgotten"), even if renamed, recaptioned or re-encoded.
+"""Recognise images that were taken down ("forgotten"), even if renamed, re-encoded or mirrored.
 
 A home keeps a table with a row for each forgotten sample id. For an image, the row also has the file's
 checksum and the visual signature that deduplication compares (see `pictures.looks`). For a video clip, the
@@ -25,7 +25,7 @@ from nextscale.infra.files import storage
 from nextscale.infra.outputs.formats import require_format
 from nextscale.infra.outputs.manifest import read_table
 from nextscale.jobs.curate.content_keys import compute_keys
-from nextscale.jobs.curate.pictures.looks import COLUMNS, Looks
+from nextscale.jobs.curate.pictures.looks import COLUMNS, Looks, mirror_signature
 from nextscale.jobs.ingest.sources import (
     AnyRecord,
     Record,
@@ -96,7 +96,8 @@ class ForgottenImages:
         images = [*rows, *(file for row in rows for file in row.get("files") or ())]
         self.ids = {row["sample_id"] for row in rows}
         self._checksums = {one["sha256"] for one in images if one["sha256"]}
-        self._looks = Looks.of(pa.Table.from_pylist([one for one in images if one["luminance"]], SCHEMA))
+        signed = [one for one in images if one["luminance"]]
+        self._looks = Looks.of(pa.Table.from_pylist([*signed, *map(mirror_signature, signed)], SCHEMA))
         self._names = {name for row in rows for name in row.get("names") or ()}
         self._siblings = dict[str, set[int]]()
         self._spans = defaultdict[str, list[tuple[float, float]]](list)
@@ -132,13 +133,14 @@ class ForgottenImages:
         return bool(self.list_copies(row))
 
     def list_copies(self, row: Mapping[str, Any]) -> list[int]:
-        """Return the positions of the signatures that an image's measures match, among all signatures."""
+        """Return the positions of the signatures that an image matches as it is or mirrored."""
         distances_N = np.bitwise_count(self._looks.hashes_N ^ np.uint64(row["perceptual_hash"]))
         if not len(near := np.flatnonzero(distances_N <= _MAX_DISTANCE)):
             return []
         own = Looks.of(pa.Table.from_pylist([{name: row[name] for name in COLUMNS}], SCHEMA))
         like = (self._looks.first_like(own, 0, one, _MAX_COLOUR_DIFFERENCE) for one in near[:, None])
-        return [int(at) for at, found in zip(near, like, strict=True) if found is not None]
+        count = len(self._looks) // 2  # The mirrored signatures follow the others.
+        return sorted({int(at) % count for at, found in zip(near, like, strict=True) if found is not None})
 
     def overlaps_clip(self, row: Mapping[str, Any]) -> bool:
         """Return whether a row is a video clip that shares some time with a forgotten clip of its video."""

@@ -75,9 +75,9 @@ def forget(
     `<home>/forgotten.json`. Current packs are rebuilt without them, and older packs that hold them are
     deleted. All other packs stay byte for byte the same.
 
-    An image is forgotten under any name, caption or source, and so are its resized or re-encoded copies, even
-    if they arrive later. Every copy that curation has rejected in a record's favour, such as a mirror image,
-    is forgotten with the record. Other mirrored, cropped or framed copies, and images that are merely
+    An image is forgotten under any name, caption or source, and so are its resized, re-encoded or mirrored
+    copies, even if they arrive later. Every copy that curation has rejected in a record's favour, such as a
+    crop, is forgotten with the record. Other cropped or framed copies, and images that are merely
     similar, are listed, but not removed. Forgetting an image of a page forgets every page that shows it.
 
     Nothing is retrained. The command lists the checkpoints that saw the documents, and the outputs of

@@ -123,3 +123,15 @@ def test_status_finds_a_record_that_an_earlier_release_let_back_in(tmp_path):
     call(home, *line.partition("Run: nextscale ")[2].split()[:2], "--yes")
     assert describe() == []
     assert "takedown_warnings" not in json.loads(call(home, "status", "--json"))
+
+
+def test_a_mirror_image_that_arrives_after_the_takedown_stays_out(tmp_path):
+    photos, home = tmp_path / "photos", tmp_path / "home"
+    write_files(photos, {f"{n}.png": n for n in range(3)})
+    source = ["--set", f"sources.t2i.uri={photos}", "--set", "curation.t2i.captions.fallback=a photo"]
+    call(home, "run", "--recipe", "finetune", "--select", "t2i/captioned", *source)
+    call(home, "forget", "0.png", "--purge", "--yes")
+    (photos / "0.png").unlink()
+    write_files(photos, {f"mirror-{n}.jpg": alter(n, ImageOps.mirror, "JPEG") for n in (0, 9)})
+    call(home, "run", "--select", "t2i/captioned")
+    assert read_documents(home, "t2i/captioned").keys() == {"1.png", "2.png", "mirror-9.jpg"}

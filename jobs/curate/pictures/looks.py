@@ -16,13 +16,16 @@ sides, G cells of colour, K kinds of change.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
+from typing import Any
 
+import imagehash
 import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
+from PIL import Image
 
 Bytes = npt.NDArray[np.uint8]
 Floats = npt.NDArray[np.float64]
@@ -121,6 +124,18 @@ class Looks:
         changed_PK = _change_basis(one_L)
         left = np.einsum("mp,mp->m", cells_MP, cells_MP) - ((cells_MP @ changed_PK) ** 2).sum(1)
         return np.asarray(left / cells_MP.shape[1] / (self.details[rows] + NOISE))
+
+
+def mirror_signature(row: Mapping[str, Any]) -> dict[str, Any]:
+    """Derive the visual signature of an image's mirror image from the `COLUMNS` of the image."""
+    colours_SS3 = np.frombuffer(row["colours"], np.uint8).reshape(COLOUR_SIDE, COLOUR_SIDE, 3)[:, ::-1]
+    luminance_SS = np.frombuffer(row["luminance"], np.uint8).reshape(-1, LUMINANCE_SIDE)[:, ::-1]
+    return {
+        # The hash is computed from 32x32 cells too, so it differs from a measured hash in few bits.
+        "perceptual_hash": int(str(imagehash.phash(Image.fromarray(luminance_SS))), 16),
+        "colours": colours_SS3.tobytes(),
+        "luminance": luminance_SS.tobytes(),
+    }
 
 
 def _as_matrix(column: pa.Array | pa.ChunkedArray, width: int) -> Bytes:

@@ -108,7 +108,7 @@ def test_altered_copies_reach_no_document_and_are_forgotten_with_their_original(
         return sorted(forgotten), [copy["record"] for copy in plan["copies"]]
 
     assert plan_takedown("a.png") == (["a.png", "b-cropped.png", "d-mirrored.png"], ["c-framed.png"])
-    assert plan_takedown("d-mirrored.png") == (["d-mirrored.png"], ["a.png", "b-cropped.png", "c-framed.png"])
+    assert plan_takedown("d-mirrored.png") == plan_takedown("a.png")
     assert plan_takedown("f-other.png") == (["f-other.png"], [])
 
     def count_thumbnails() -> int:
