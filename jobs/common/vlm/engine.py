@@ -28,6 +28,7 @@ from nextscale.jobs.common.vlm.prompts import check_prompts
 from nextscale.jobs.common.vlm.question import A, Problem, Question, Reply
 from nextscale.jobs.common.vlm.request import Request, prepare
 from nextscale.jobs.common.vlm.settings import InClusterVllm
+from nextscale.jobs.common.vlm.vllm_process import disable_vllm_usage_stats
 from nextscale.model.hub import is_hub_name, split_name
 
 Row = dict[str, Any]
@@ -70,6 +71,7 @@ def engine_config(settings: InClusterVllm) -> vLLMEngineProcessorConfig:
         },
         concurrency=(1, settings.engines),
         batch_size=settings.batch_size,
+        runtime_env={"env_vars": disable_vllm_usage_stats()},
         # The engine takes and returns text, because only its own tokenizer counts image tokens.
         prepare_multimodal_stage={"enabled": True, "chat_template_content_format": "openai"},
         tokenize_stage=False,

@@ -31,6 +31,11 @@ _HIDDEN_VARIABLES = ("PYTHONPATH", "PYTHONHOME", "VIRTUAL_ENV", "VLLM_API_KEY")
 """The environment variables hidden from the server, since they would expose our packages or require a key."""
 
 
+def disable_vllm_usage_stats() -> dict[str, str]:
+    """Return the variable that turns off the usage reports of vLLM, unless the user has set it."""
+    return {"VLLM_NO_USAGE_STATS": os.environ.get("VLLM_NO_USAGE_STATS") or "1"}
+
+
 class StartedVlm:
     """A VLM backend that starts its own vLLM server process, and caches answers in the folder `cache`.
 
@@ -75,7 +80,7 @@ class _ServerProcess:
         # The name is unique, so another program that takes the port first is not mistaken for this server.
         self.name = f"nextscale-{os.getpid()}-{self.port}"
         environment = {name: value for name, value in os.environ.items() if name not in _HIDDEN_VARIABLES}
-        self._child = Child(self._command(settings), env=environment)
+        self._child = Child(self._command(settings), env=environment | disable_vllm_usage_stats())
         self.close = self._child.close
         self._wait(settings.start_timeout)
 

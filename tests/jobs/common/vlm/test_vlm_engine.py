@@ -170,6 +170,7 @@ def test_ray_builds_the_processor_of_a_vllm_engine(tmp_path: Path) -> None:
     engine = processor.get_stage_by_name("vLLMEngineStage")
     assert engine.fn_constructor_kwargs["engine_kwargs"]["max_model_len"] == 4096
     assert engine.map_batches_kwargs["num_gpus"] == 1
+    assert engine.map_batches_kwargs["runtime_env"]["env_vars"]["VLLM_NO_USAGE_STATS"] == "1"
 
 
 def test_without_vllm_the_user_is_told_so(monkeypatch: pytest.MonkeyPatch) -> None:

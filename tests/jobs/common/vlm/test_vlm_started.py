@@ -28,6 +28,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 flags = dict(zip(sys.argv[3::2], sys.argv[4::2]))
 engine = subprocess.Popen(["sleep", "600"])
 facts = {"pids": [os.getpid(), engine.pid], "arguments": sys.argv[1:], "path": os.environ.get("PYTHONPATH")}
+facts["no_usage_stats"] = os.environ.get("VLLM_NO_USAGE_STATS")
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -86,6 +87,13 @@ def test_a_server_is_started_on_loopback_asked_and_ended(settings, tmp_path, mon
     assert next(tmp_path.glob("vlm/*/*")).stem == prepare(question(), settings).name
     del vlm
     wait_for_exit(facts(tmp_path)["pids"], "the server and its engine")
+
+
+@pytest.mark.parametrize(("given", "passed"), [(None, "1"), ("0", "0")])
+def test_a_server_reports_its_usage_only_on_request(settings, tmp_path, monkeypatch, given, passed):
+    monkeypatch.setenv("VLLM_NO_USAGE_STATS", given or "")
+    open_vlm(settings, None).close()
+    assert facts(tmp_path)["no_usage_stats"] == passed
 
 
 @pytest.mark.chaos
