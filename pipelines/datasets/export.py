@@ -51,8 +51,8 @@ def export(
     `WRITERS`. The returned `Records` has the counts of the export.
 
     Raises:
-        UserError: the family needs another format, curation has not finished, its output is damaged, or
-            the `choices` are invalid or leave no record.
+        UserError: the family needs another format, curation has not finished, its output is damaged,
+            corrections of its data are not applied, or the `choices` are invalid or leave no record.
     """
     if family == BASE_FAMILY and has_placeholder(workspace.recipe):
         raise UserError(
@@ -66,11 +66,12 @@ def export(
         raise UserError(f"{SPECS[family].noun}s are exported as they are curated", "--images", "Leave it out")
     recipe = workspace.project().recipe
     assets, folders = _find_finished_folders(workspace, family, warn)
-    if pending := len(read_corrections(workspace.home).unapplied):
-        fix = f"Run: nextscale correct --apply --home {shlex.quote(workspace.home)}"
-        warn(f"the export lacks the corrections that are not applied yet ({pending:,}). {fix}")
     # Synthetic edits and written dialogues show the images of the text-to-image source.
     read = families_read(known := job_assets(recipe), [one for one in known if one.key in assets])
+    if pending := sum(one.family in {family, *read} for one in read_corrections(workspace.home).unapplied):
+        what = f"the export would lack the corrections that are not applied yet ({pending:,})"
+        fix = f"Undo them, or run: nextscale correct --apply --home {shlex.quote(workspace.home)}"
+        raise UserError(what, workspace.home, fix)
     for line in read_correction_warnings(workspace, {family, *read}):
         warn(line)
     removed: dict[str, Collection[str]] = {

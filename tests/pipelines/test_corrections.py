@@ -30,7 +30,6 @@ from nextscale.jobs.curate.corrections.run import replace_phrase
 from nextscale.jobs.sample_data.scenes.sample import make_sample
 from nextscale.jobs.tokenize.extract.codes import PictureEncoder
 from nextscale.pipelines.cli.forget import forget
-from nextscale.pipelines.cli.main import app
 from nextscale.pipelines.workspace.home import resume
 
 MARKUP = "=cmd|' /c calc'!A0 <script>alert(1)</script>"
@@ -415,10 +414,11 @@ def test_a_record_page_saves_only_what_was_typed_in_it(project):
 
 def test_corrections_without_an_effect_are_pointed_out(project, tmp_path, capsys):
     project.correct([{"record": "1.png", "action": "reject"}], apply=False)
-    app(["export-dataset", "--home", project.home, "-o", str(tmp_path / "out")], standalone_mode=False)
-    assert "not applied yet (1)" in capsys.readouterr().err
+    with pytest.raises(UserError, match=r"not applied yet \(1\)"):
+        project.export_dataset(tmp_path / "out")
+    assert not list(tmp_path.glob("out/*"))
     with visit(project.home) as visitor:
-        assert "only the corrections that you have" in visitor.read("/dataset/t2i")
+        assert "before you export" in visitor.read("/dataset/t2i")
         assert 'id="unmatched"' not in visitor.read("/corrections")
         add_actions(project.home, "t2i", [("reject", {"0" * 16: Target(name="edited.png")})])
         assert "1, such as edited.png" in visitor.read("/corrections")
