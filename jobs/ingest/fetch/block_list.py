@@ -12,14 +12,13 @@ import sqlite3
 import weakref
 import zlib
 from collections.abc import Callable, Iterator
-from contextlib import closing, suppress
+from contextlib import closing
 from functools import partial
 from pathlib import Path
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files.full_disk import raise_if_disk_full
 from nextscale.infra.files.text import wide_encoding
-from nextscale.infra.notices import Notice, warn
 from nextscale.infra.outputs.manifest import digest
 from nextscale.infra.system.terminal_text import printable
 from nextscale.jobs.common.fingerprints.places import content_of
@@ -41,7 +40,7 @@ class BlockList:
     Files that end in `.gz` are decompressed.
 
     Raises:
-        UserError: a file is missing or damaged, or has a malformed line. The message names the line.
+        UserError: the list is missing, empty or damaged, or has a malformed line, which the message names.
     """
 
     def __init__(self, path: str, parse: Parse) -> None:
@@ -50,6 +49,7 @@ class BlockList:
         caches = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache").absolute()
         folder = caches / "nextscale" / "block-lists" / digest([os.path.abspath(path), parse.__name__])[:16]
         try:
+            _require_content(path)
             folder.mkdir(parents=True, exist_ok=True)
             with (folder / "lock").open("w") as lock:
                 fcntl.flock(lock, fcntl.LOCK_EX)  # One worker builds the index, and the others wait.
@@ -74,18 +74,6 @@ class BlockList:
         return (one[len(prefix) :] for (one,) in self._index.execute(query, (prefix, f"{prefix}\U0010ffff")))
 
 
-def warn_if_empty(path: str, parse: Parse) -> None:
-    """Warn if a block list has no entries, as after a failed download. Only the first entry is read.
-
-    Raises:
-        UserError: a line before the first entry is malformed.
-    """
-    place = Path(path).expanduser()
-    with suppress(OSError):  # `BlockList` reports unreadable files, on the machines that need the list.
-        if place.exists() and next(_entries(place, parse), None) is None:
-            warn(Notice(f"{path}: the block list has no entries, so it blocks nothing. Check its download"))
-
-
 def _write_index(index: Path, entries: Iterator[str]) -> None:
     """Write a block list's SQLite index, and delete the indexes of earlier versions of the list."""
     for old in index.parent.glob("*.sqlite"):
@@ -102,10 +90,21 @@ def _write_index(index: Path, entries: Iterator[str]) -> None:
     unfinished.replace(index)
 
 
-def _entries(place: Path, parse: Parse) -> Iterator[str]:
+def _require_content(path: str) -> None:
+    """Refuse a list without any text, which a failed download or an unmounted disk leaves behind."""
+    if not any(line.strip() for file in _list_files(Path(path).expanduser()) for line in _lines(file)):
+        fix = "Check its download. If it is meant to block nothing yet, give it a line that starts with #"
+        raise UserError("the block list is empty", path, fix)
+
+
+def _list_files(place: Path) -> list[Path]:
     below = [one.relative_to(place) for one in sorted(place.rglob("*"))] if place.is_dir() else [Path()]
     shown = [place / one for one in below if not any(part.startswith(".") for part in one.parts)]
-    for file in filter(Path.is_file, shown):
+    return list(filter(Path.is_file, shown))
+
+
+def _entries(place: Path, parse: Parse) -> Iterator[str]:
+    for file in _list_files(place):
         for number, line in enumerate(_lines(file), 1):
             try:
                 if len(line) > _LONGEST_LINE:

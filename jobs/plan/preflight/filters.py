@@ -14,7 +14,7 @@ from nextscale.jobs.curate.faces.detect import detector
 from nextscale.jobs.curate.faces.settings import Blurring
 from nextscale.jobs.curate.scores.builtin_settings import Hashes, Licences, Overlap, _Classifier
 from nextscale.jobs.curate.scores.settings import PerRecordSettings, Score, score_name
-from nextscale.jobs.ingest.fetch.block_list import BlockList, Parse, warn_if_empty
+from nextscale.jobs.ingest.fetch.block_list import BlockList
 from nextscale.jobs.ingest.sources.settings import FetchSettings, Mix, fetch_of
 
 
@@ -31,16 +31,16 @@ def filter_checks(
             from nextscale.jobs.curate.scores.classifier import forbidden_positions
 
             yield partial(forbidden_positions, options.model, options.forbidden, options.allowed)
-        if isinstance(options, Hashes):
+        if isinstance(options, Hashes) and runs_here:
             from nextscale.jobs.curate.scores.blocked_hashes import hashes_in
 
-            yield from _list_checks(options.path, hashes_in, runs_here)
+            yield partial(BlockList, options.path, hashes_in)
         if key.startswith("t2i/") and _keeps_images_out(options):
             yield partial(_warn_of_other_families, recipe, str(score_name(key)))
         if isinstance(settings, Blurring) and settings.blur_faces and runs_here:
             yield partial(detector, settings.blur_faces)
-        if isinstance(settings, FetchSettings):
-            yield from _domain_lists(settings, runs_here)
+        if isinstance(settings, FetchSettings) and runs_here:
+            yield from _domain_lists(settings)
 
 
 def _keeps_images_out(options: object) -> bool:
@@ -49,19 +49,13 @@ def _keeps_images_out(options: object) -> bool:
     return isinstance(options, _Classifier | Overlap)
 
 
-def _list_checks(path: str, parse: Parse, runs_here: bool) -> Iterator[Callable[[], object]]:
-    if runs_here:
-        yield partial(BlockList, path, parse)
-    yield partial(warn_if_empty, path, parse)
-
-
-def _domain_lists(settings: FetchSettings, runs_here: bool) -> Iterator[Callable[[], object]]:
+def _domain_lists(settings: FetchSettings) -> Iterator[Callable[[], object]]:
     source = settings.source
     for part in source.parts.values() if isinstance(source, Mix) else (source,):
         if (limits := fetch_of(part)) and limits.blocked_domains:
             from nextscale.jobs.ingest.fetch.domains import domains_in
 
-            yield from _list_checks(limits.blocked_domains, domains_in, runs_here)
+            yield partial(BlockList, limits.blocked_domains, domains_in)
 
 
 def _warn_of_other_families(recipe: Recipe, name: str) -> None:

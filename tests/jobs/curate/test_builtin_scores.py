@@ -283,19 +283,18 @@ def test_a_filter_that_subject_pairs_lack_is_warned_of(score, warns, monkeypatch
     assert ("subject" in repr(notices)) == warns
 
 
-@pytest.mark.parametrize(
-    ("content", "warnings"), [("", 4), ("# none yet\n\n", 4), (None, 4), ("#\n" + "a" * 32, 0)]
-)
-def test_a_block_list_without_entries_is_warned_of(tmp_path, monkeypatch, content, warnings):
-    monkeypatch.setattr("nextscale.jobs.ingest.fetch.block_list.warn", (notices := []).append)
+@pytest.mark.parametrize("key", ["t2i/score_blocked", "t2i/fetched"])
+@pytest.mark.parametrize("content", ["", " \n", None])
+def test_an_empty_block_list_stops_a_run(tmp_path, monkeypatch, key, content):
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
     path = tmp_path / "list"
     path.mkdir() if content is None else path.write_text(content)
     recipe = small_recipe(
         f"curation.t2i.scores.blocked={{target: 'builtin:hashes', options: {{path: {path}}}}}",
         f"sources.t2i={{kind: urls, uri: urls.csv, fetch: {{blocked_domains: {path}}}}}",
     )
-    keys = ("t2i/score_blocked", "t2i/fetched")
-    jobs = {one.key: one.settings(recipe, None) for one in job_assets(recipe) if one.key in keys}
-    for check in (*filter_checks(recipe, jobs, True), *filter_checks(recipe, jobs, False)):
-        check()
-    assert sum(f"{path}: the block list has no entries" in str(one) for one in notices) == warnings
+    jobs = {one.key: one.settings(recipe, None) for one in job_assets(recipe) if one.key == key}
+    with pytest.raises(UserError, match="the block list is empty"):
+        [check() for check in filter_checks(recipe, jobs, True)]
+    (path / "a" if content is None else path).write_text("# none yet\n")
+    assert [check() for check in filter_checks(recipe, jobs, True)]
