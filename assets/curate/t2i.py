@@ -267,9 +267,12 @@ def _document_assets(recipe: Recipe, source: Source, captions: Captions | None) 
     )
     altered_across_drops = curation.across_drops and curation.altered_copies == "across_drops"
     fields = vlm_asset_fields("4", captioner)
-    if "{folder}" in (curation.captions.fallback or "") or (crops and captioner):
+    has_folder_captions = "{folder}" in (curation.captions.fallback or "")
+    if has_folder_captions or (crops and captioner):
         fields |= add_correction(fields, source, "6", f"{_CLASS_CORRECTION}, and a model captions the crop")
-    folder_checks = (FOLDER_CAPTIONS,) if "{folder}" in (curation.captions.fallback or "") else ()
+    if has_folder_captions:
+        fields |= add_correction(fields, source, "7", "captions skip folders such as 100APPLE and dates")
+    folder_checks = (FOLDER_CAPTIONS,) if has_folder_captions else ()
     split_checks = () if isinstance(source, Drawn) else (HELD_OUT_CAPTIONS,)
     described = [per_record_asset(CAPTIONER, "t2i/scored", plugin, source, max_bytes)] if plugin else []
     return [

@@ -6,7 +6,7 @@ import unicodedata
 
 from nextscale.jobs.common.media.words import letters
 from nextscale.jobs.curate.pictures.settings import Captions
-from nextscale.jobs.ingest.sources.classes import describe_class
+from nextscale.jobs.ingest.sources.classes import describe_class, drop_automatic_folders
 
 Verdict = tuple[str | None, str | None, str | None]
 """The result of validating a caption: (text, None, None) if it is usable, else (None, reason, detail)."""
@@ -37,11 +37,11 @@ def judge_caption(caption: str | None, problem: str | None, settings: Captions) 
 def fallback_caption(class_: str, settings: Captions) -> Verdict:
     """Build and validate the caption for a record that has none, from the setting `captions.fallback`.
 
-    `{folder}` is replaced by the name of the record's class, as `find_classes` returns it.
+    `{folder}` is replaced by the name of the record's class, as `find_classes` returns it. Folders such as
+    `100APPLE` are skipped.
     """
-    return judge_caption(
-        (settings.fallback or "").replace("{folder}", describe_class(class_)), None, settings
-    )
+    name = describe_class(drop_automatic_folders(class_))
+    return judge_caption((settings.fallback or "").replace("{folder}", name), None, settings)
 
 
 def apply_template(verdict: Verdict, settings: Captions) -> Verdict:

@@ -19,13 +19,19 @@ _ORGANISING = re.compile(
 )
 """The pattern of folders that only organise files, such as `images`, `part-3` and img2dataset's `00012`."""
 
-_UNDESCRIPTIVE = re.compile(
-    r"(?i)\d{3}(?-i:[A-Z_][A-Z\d_]{4})|[a-z]{0,4}[-_ ]?\d[\d\W_]*[a-z]?|[\da-f-]{16,}|"
-    r"(?:(?:new|untitled)(?: folder)?|camera(?: roll| uploads)?|photos from|whatsapp images|screenshots|"
-    r"misc|others?|unsorted|te?mp|backup|export|import|class|folder|set|sent|desktop|"
-    r"(?:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)[a-z]*(?=\W+\d))[\d\W_]*"
+_AUTOMATIC = re.compile(
+    r"(?i)\d{3}(?-i:[A-Z_][A-Z\d_]{4})|(?:19|20)\d\d[-_. ]?[01]\d[\d\W_]*|\d\d?[-_.]\d\d?[-_.](?:19|20)\d\d|"
+    r"(?:(?:new|untitled) folder|untitled|camera (?:roll|uploads)|photos from|whatsapp images|"
+    r"(?:jan|feb|mar|apr|may|jun|jul|aug|sep|oct|nov|dec)[a-z]*(?=\W+(?:\d\d?\W+)?(?:19|20)\d\d))[\d\W_]*"
 )
-"""The pattern of a folder that a camera, a date, a number or a default has named."""
+"""The pattern of a folder that a camera, a date or a program's default has named."""
+
+_VAGUE = re.compile(
+    r"(?i)[a-z]{0,4}[-_ ]?\d[\d\W_]*[a-z]?|[\da-f-]{16,}|"
+    r"(?:new|camera|screenshots|misc|others?|unsorted|te?mp|backup|export|import|class|folder|set|sent|"
+    r"desktop)[\d\W_]*"
+)
+"""The pattern of a folder whose name describes little, but may be the label of a class, as `7` is."""
 
 _ROW = re.compile(r"(?is)(\.(?:parquet|parq|pq|jsonl?|ndjson|csv|tsv|txt)(?:\.\w+)?)#\d+.*")
 _GENERATED = re.compile(r"(?:^|/)scenes:-?\d+[/#]")
@@ -59,10 +65,15 @@ def describe_class(path: str) -> str:
     return path.rpartition("/")[2].replace("_", " ")
 
 
+def drop_automatic_folders(path: str) -> str:
+    """Return a class without the folders that a camera, a date or a default has named, such as `100APPLE`."""
+    return "/".join(name for name in path.split("/") if not _AUTOMATIC.fullmatch(name))
+
+
 def is_descriptive(path: str) -> bool:
-    """Return whether a class may say what its photos show, unlike `100APPLE`, a date or `New folder`."""
+    """Return whether the last folder of a class may say what its photos show, unlike `7` or `misc`."""
     name = path.rpartition("/")[2]
-    return not _UNDESCRIPTIVE.fullmatch(name) and re.search(r"[^\W\d_]", name) is not None
+    return not _VAGUE.fullmatch(name) and re.search(r"[^\W\d_]", name) is not None
 
 
 def _keep_descriptive(folder: str, splits: Collection[str]) -> str:

@@ -5,7 +5,9 @@ import zipfile
 import pytest
 from web_pages import make_image, write_files
 
-from nextscale.jobs.ingest.sources.classes import is_descriptive
+from nextscale.jobs.curate.captions import fallback_caption
+from nextscale.jobs.curate.pictures.settings import Captions
+from nextscale.jobs.ingest.sources.classes import drop_automatic_folders, is_descriptive
 from nextscale.jobs.ingest.sources.discover import list_shards
 from nextscale.jobs.ingest.sources.read import read_edits
 from nextscale.jobs.ingest.sources.settings import FolderSource
@@ -81,16 +83,8 @@ def test_pages_in_a_zip_file_get_a_warning(tmp_path):
 
 
 def test_names_that_describe_nothing():
-    odd = [
-        "100APPLE",
-        "101_FUJI",
-        "2024-05-18",
-        "May 2024",
-        "New folder (2)",
-        "Camera Roll",
-        "n01440764",
-        "7",
-    ]
+    odd = ["100APPLE", "101_FUJI", "2024-05-18", "May 2024", "New folder (2)", "Camera Roll"]
+    odd += ["n01440764", "7", "misc"]
     fine = [
         "roses",
         "pets/maine_coon",
@@ -101,4 +95,18 @@ def test_names_that_describe_nothing():
         "猫",
         "cameras",
     ]
-    assert [name for name in odd + fine if is_descriptive(name)] == fine
+    assert [name for name in odd + fine if is_descriptive(drop_automatic_folders(name))] == fine
+
+
+def test_a_caption_skips_the_folders_that_a_camera_a_date_or_a_default_has_named():
+    expected = {
+        "roses/100APPLE": "roses photo",
+        "2024 Iceland/2024-05-18/New folder (2)": "2024 Iceland photo",
+        "Camera Roll/May 2024": "photo",
+        "pets/maine_coon": "maine coon photo",
+        "digits/7": "7 photo",
+        "n01440764": "n01440764 photo",
+        "class_1": "class 1 photo",
+    }
+    settings = Captions(fallback="{folder} photo")
+    assert {path: fallback_caption(path, settings)[0] for path in expected} == expected
