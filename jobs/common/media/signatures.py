@@ -3,11 +3,11 @@
 Token files store a signature for every image of every family, and packs keep those of their training data. It
 is therefore a fifteenth of the size of the one by which curation rejects duplicates. Its first 32 bytes are a
 hash, with a bit for each of the 16x16 lowest frequencies of the luminance. A bit says whether the magnitude
-is above the median, so mirroring changes no bit. The other 48 bytes are the colours of 4x4 cells.
+is above a median, so mirroring changes no bit. The other 48 bytes are the colours of 4x4 cells.
 
 Signatures are stored, so their computation must never change.
 
-Shapes: S the 32 cells along a side, F the 16 frequencies, P pairs of images, B the bytes of a signature.
+Shapes: S the 32 cells along a side, F the 16 frequencies, G groups of K frequencies, P pairs of images, B the bytes of a signature.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ _HASH_BYTES = 32
 _MAX_DIFFERING_BITS = 0.16
 """The number of bits in which the hashes of copies may differ, as a fraction of the bits that both have set.
 
-For photos, that is 41 bits. A copy of 128 pixels differs in at most 24, and another photo in at least 58.
+For photos, that is 41 bits. Unrelated photos differ in about 128.
 """
 
 _MAX_COLOUR_DIFFERENCE = 12
@@ -38,7 +38,12 @@ _MIN_BITS = 16
 _DCT_FS = np.rint(256 * np.cos(np.pi / 32 * np.outer(np.arange(16), np.arange(32) + 0.5))).astype(np.int64)
 # The magnitudes of natural images fall with the frequency.
 _WEIGHTS_FF = np.rint(16 * np.hypot(*np.mgrid[:16, :16])).astype(np.int64)
-_IS_COARSE_FF = np.mgrid[:16, :16].max(0) < 8
+_ORDER = np.arange(256).reshape(2, 4, 2, 2, 4, 2).transpose(0, 3, 2, 5, 1, 4).ravel()
+"""The frequencies in groups of 16, by their quadrant and then by whether they are odd along each axis.
+
+Each group has its own median. A symmetric image lacks the odd frequencies, so with one median, all product
+photos would have the same bits.
+"""
 _NOISE = 20 * 16 * 256**2 * 16
 """The weighted magnitude below which a frequency counts as absent: 20 in an orthonormal transform."""
 
@@ -52,8 +57,9 @@ def sign_image(image: Image.Image) -> bytes | None:
 def sign_cells(luminance_SS: Bytes, colours_883: Bytes) -> bytes | None:
     """Return the signature of an image from its luminance in 32x32 cells and its colours in 8x8 cells."""
     magnitudes_FF = np.abs(_DCT_FS @ luminance_SS @ _DCT_FS.T) * _WEIGHTS_FF
-    parts = magnitudes_FF[_IS_COARSE_FF], magnitudes_FF[~_IS_COARSE_FF]
-    bits = np.concatenate([one > max(np.sort(one)[len(one) // 2 - 1], _NOISE) for one in parts])
+    groups_GK = magnitudes_FF.ravel()[_ORDER].reshape(-1, 16)
+    medians_G1 = np.sort(groups_GK)[:, 7:8]
+    bits = (groups_GK > np.maximum(medians_G1, max(medians_G1.max() // 8, _NOISE))).ravel()
     if bits.sum() < _MIN_BITS:
         return None
     colours = colours_883.reshape(4, 2, 4, 2, 3).sum((1, 3)) // 4
