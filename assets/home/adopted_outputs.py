@@ -145,13 +145,14 @@ def hash_files(listing: str, source: Source) -> str:
 
 
 def list_read_partitions(assets: Mapping[str, JobAsset], drops: Drops) -> dict[Key, Partitions]:
-    """Return the partitions that each output reads, in dependency order."""
+    """Return the partitions that each output read in its first version, in dependency order."""
     found = {}
     for asset in assets.values():
         for part in partition_keys(asset.partitioning, asset.levels, drops[asset.family]):
             with suppress(NotReadyError):
                 found[asset.key, part] = {
-                    key: partitions_read(asset, part, key, assets, drops) for key in asset.inputs
+                    key: partitions_read(asset, part, key, assets, drops)
+                    for key in asset.omit_added(dict.fromkeys(asset.inputs), "0")
                 }
     return found
 

@@ -120,10 +120,11 @@ def _rank(file: TokenFile, documents: Documents) -> Ints:
     return np.where(documents.in_split(TRAIN), -1, FAMILIES.index(file.family or FAMILIES[0]))
 
 
-def find_trained(unit: Unit[str], output: Output, targets: str) -> Receipt:
-    """Write the leads of those `targets` that have a copy in one file of an ancestor's training side."""
+def find_trained(unit: Unit[tuple[str, ...]], output: Output, targets: str) -> Receipt:
+    """Write the leads of those `targets` that have a copy in some files of the ancestors' training side."""
     table = read_table(targets)
-    rows, _ = ContentIndex(table).match(read_trained(unit.payload))
+    index = ContentIndex(table)
+    rows = np.concatenate([index.match(read_trained(uri))[0] for uri in unit.payload])
     write_work_table(output, unit.name, pa.table({"lead": np.unique(table["lead"].to_numpy()[rows])}))
     return receipt(unit.name)
 

@@ -53,6 +53,7 @@ from nextscale.jobs.pack.stored_sides import (
 )
 
 _TEST_FILES_PER_UNIT = 256
+_TRAINED_FILES_PER_UNIT = 16
 
 
 @dataclass(frozen=True)
@@ -152,7 +153,8 @@ class SideChooser:
             return np.empty(0, np.uint64)
         output = self.steps.output
         uri = write_work_table(output, "ancestors-targets", _drop_repeats(targets))
-        receipts = self.steps.do("ancestors", files, partial(find_trained, output=output, targets=uri))
+        units = group(files, lambda _: 1, _TRAINED_FILES_PER_UNIT)
+        receipts = self.steps.do("ancestors", units, partial(find_trained, output=output, targets=uri))
         return np.asarray(read_results(output, receipts, pa.schema([("lead", pa.uint64())]))["lead"])
 
     def _collect_tests(self) -> str | None:

@@ -134,7 +134,7 @@ def test_tokens_are_cut_as_what_they_are_made_from(project: Project) -> None:
         "tokens/text": ("none", "text", ()),
     }
     assert graph["tokens/text"].inputs == ("text/mixed",)
-    assert graph["packs/alignment"].inputs == ("tokens/t2i", "tokenizer/joint")
+    assert graph["packs/alignment"].inputs == ("tokens/t2i", "tokenizer/joint", "t2i/scored")
 
 
 def test_a_family_is_extracted_at_the_levels_that_mix_it(project: Project) -> None:

@@ -29,7 +29,7 @@ def of_sources(recipe):
 
 def of_asset(asset, recipe):
     """The fingerprint of each partition, then the code version that Dagster stores."""
-    inputs = {key: ["input"] for key in asset.inputs}
+    inputs = asset.omit_added({key: ["input"] for key in asset.inputs}, asset.version)
     partitions = partition_keys(asset.partitioning, asset.levels, ["drop"])
     return " ".join(
         [*(asset.fingerprint(recipe, one, inputs) for one in partitions), asset.code_version(recipe)]

@@ -85,6 +85,7 @@ def test_the_fingerprints_of_the_first_release_follow_from_its_stored_recipe(nam
     values, found = yaml.safe_load(file.read_text()), {}
     for key, asset in ((one.key, one) for one in job_assets(load_recipe(str(file), ["format=1"]))):
         inputs = {BEFORE_IT if one == LATER_STAGE else one: ["input"] for one in asset.inputs}
+        inputs = asset.omit_added(inputs, "0")
         if key != LATER_STAGE:
             found[key] = " ".join(
                 fingerprint(key, version_of(key), settings_of(values, key, partition), inputs)

@@ -7,7 +7,8 @@ is above a median, so mirroring changes no bit. The other 48 bytes are the colou
 
 Signatures are stored, so their computation must never change.
 
-Shapes: S the 32 cells along a side, F the 16 frequencies, G groups of K frequencies, P pairs of images, B the bytes of a signature.
+Shapes: S the 32 cells along a side, F the 16 frequencies, G groups of K frequencies, P pairs of images,
+B the bytes of a signature.
 """
 
 from __future__ import annotations

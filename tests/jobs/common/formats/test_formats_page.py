@@ -31,7 +31,7 @@ def columns(heading: str) -> list[str]:
 
 
 def test_the_page_names_every_column_in_order() -> None:
-    assert columns("Columns of tokens") == [*TOKENS_SCHEMA.names, "split"]
+    assert columns("Columns of tokens") == [*TOKENS_SCHEMA.names, "contents", "split"]
     assert columns("Columns of packs") == PACKS_SCHEMA.names
 
 
