@@ -14,7 +14,6 @@ from nextscale.assets.partitions import FAMILIES, Drops
 from nextscale.infra.files import storage
 from nextscale.pipelines.migrate.corrections import complete_corrections
 from nextscale.pipelines.migrate.first_release import adopt_first_outputs
-from nextscale.pipelines.migrate.listings import migrate_listings
 from nextscale.pipelines.migrate.stored_recipes import convert_stored_recipes
 from nextscale.pipelines.migrate.unsafe_defaults import replace_unsafe_defaults
 
@@ -36,7 +35,6 @@ def run_steps(home: str) -> tuple[int, list[str]]:
 def _leave_first_format(home: str) -> tuple[home_file.HomeFile, list[str]]:
     """Migrate a home of any release from 0.1.0 to 0.8.0."""
     stored = convert_stored_recipes(home)
-    migrate_listings(home)
     complete_corrections(home)
     if stored.first:
         adopt_first_outputs(home, *stored.first)

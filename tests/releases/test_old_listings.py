@@ -7,7 +7,7 @@ from dataclasses import replace
 from functools import partial
 
 import pytest
-from ingest.sources.listed_files import put, strip_to_old_home
+from ingest.sources.listed_files import lines, put, strip_to_old_home
 from small_project import small_recipe
 from tests.pipelines.inbox import add_images, encode_image
 
@@ -24,12 +24,10 @@ from nextscale.jobs.ingest.sources.listings.changes import changes_of
 from nextscale.jobs.ingest.sources.pages.image_paths import ImageFinder
 from nextscale.jobs.ingest.sources.published import llava_json
 from nextscale.jobs.ingest.sources.readers import pairs
-from nextscale.jobs.ingest.sources.selection import split_lists
-from nextscale.jobs.ingest.sources.selection.home_selection import HomeSelection, read_selection
+from nextscale.jobs.ingest.sources.selection import listed as selection
 from nextscale.jobs.ingest.sources.shards import Shard
 from nextscale.jobs.ingest.sources.survey import scan
 from nextscale.jobs.ingest.sources.tabular import list_columns
-from nextscale.pipelines.migrate.listings import migrate_listings
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.recipes.drafting import begin
 
@@ -135,7 +133,7 @@ def old_home(tmp_path, monkeypatch):
             if name == "images":  # Release 0.3.0 ignored this key.
                 patch.setattr(llava_json, "with_pictures", lambda entry, *_: entry)
             discover(recipe, home, [family])
-        strip_to_old_home(tmp_path / "home", None, EVIDENCE[release])
+        strip_to_old_home(tmp_path / "home", EVIDENCE[release])
 
         def listed(**options):
             discover(recipe, home, [family], **options)
@@ -158,26 +156,35 @@ def test_an_unchanged_folder_keeps_its_listing_while_its_outputs_are_in_use(old_
     assert listed() == corrected
 
 
-def test_a_folder_whose_lists_were_missed_keeps_its_listing_with_a_warning(tmp_path, monkeypatch):
-    lists = {"test.txt": "b.png"} | {f"kind{n}_train.txt": "a.png" for n in range(50)}
-    put(tmp_path / "in", {"a.png": "0", "b.png": "1"} | lists)
-    recipe, home = small_recipe(f"sources.t2i={{kind: folder, uri: {tmp_path}/in}}"), str(tmp_path / "home")
+SPLIT_LAYOUTS = {
+    "folders": ("t2i", "folder", {"train/a.png": "0", "test/b.png": "1"}),
+    "compound names": ("t2i", "folder", {"train/a.png": "0", "testdev/b.png": "1"}),
+    "lists": ("t2i", "folder", {"a.png": "0", "b.png": "1", "train.txt": "a.png", "test.txt": "b.png"}),
+    "videos": ("video", "folder", {"train/a.mp4": "0", "test/b.mp4": "1"}),
+    "a column": (
+        "text",
+        "jsonl",
+        {"a.jsonl": lines({"text": one, "split": one} for one in ("train", "test"))},
+    ),
+}
 
-    def listed(**options):
-        discover(recipe, home, ["t2i"], **options)
-        return raw_outputs(recipe, home, "t2i"), discovery.inventory_of(recipe, home, "t2i")[1][0].warning
+
+@pytest.mark.parametrize("name", SPLIT_LAYOUTS)
+def test_a_listing_that_missed_the_splits_does_not_stay(tmp_path, monkeypatch, caplog, name):
+    family, kind, files = SPLIT_LAYOUTS[name]
+    put(tmp_path / "in", files)
+    recipe = small_recipe(f"sources.{family}={{kind: {kind}, uri: {tmp_path}/in}}")
+
+    def list_in(home):
+        discover(recipe, home := str(tmp_path / home), [family])
+        return [folder.removeprefix(home) for folder in raw_outputs(recipe, home, family).values()]
 
     with monkeypatch.context() as patch:
-        patch.setattr(split_lists.SplitLists, "_choose_lists", lambda *_: [])
-        stored, _ = listed()
-    strip_to_old_home(tmp_path / "home", b"")
-    kept, warning = listed()
-    assert listed() == (kept, warning)
-    assert kept == stored
-    assert "--rebuild t2i/scored+" in warning
-    corrected, _ = listed(is_in_use=lambda _family: False)
-    assert corrected != stored
-    assert listed() == (corrected, None)
+        patch.setattr(selection, "_find_splits", lambda *_: None)
+        stored = list_in("old")
+    strip_to_old_home(tmp_path / "old")
+    assert list_in("old") == list_in("old") == list_in("new") != stored
+    assert caplog.text.count("may have trained on its test data") == 1
 
 
 def test_a_vault_keeps_the_listing_that_lacks_the_images_of_short_links(tmp_path, monkeypatch):
@@ -292,32 +299,6 @@ def test_a_current_listing_is_not_compared_and_a_newer_one_is_refused(old_home, 
     monkeypatch.setattr(discovery, "READERS_VERSION", discovery.READERS_VERSION - 1)
     with pytest.raises(NewerFormatError, match=r"\.readers"):
         listed()
-
-
-@pytest.mark.parametrize(
-    ("marker", "expected"),
-    [(None, (True, True, ("a",))), (b"", (False, True, ("a",))), (b"compound names\n", (False, False, ()))],
-)
-def test_the_migration_states_which_splits_a_home_trains_on(tmp_path, marker, expected):
-    names = ("t2i/current/a.json", "t2i/current/b.json", "t2i/current/b.compounds", "edit/stamps/a.parquet")
-    put(tmp_path / "raw", dict.fromkeys(names, "{}"))
-    strip_to_old_home(tmp_path, marker)
-    put(
-        tmp_path / "raw",
-        dict.fromkeys(("t2i/current/c.json", "web/current/d.json", "web/current/d.readers"), "1"),
-    )
-    migrate_listings(home := str(tmp_path))
-    assert tuple(dict(read_selection(home, "t2i")).values()) == expected
-    assert read_selection(home, "edit") == read_selection(home, "web") == HomeSelection()
-
-
-def test_a_damaged_marker_or_selection_is_named(tmp_path):
-    put(tmp_path / "raw/t2i", {"current/a.json": "{}", "uses-splits": "compou"})
-    with pytest.raises(UserError, match="raw/t2i/uses-splits"):
-        migrate_listings(str(tmp_path))
-    put(tmp_path / "raw/t2i", {"selection.json": "{"})
-    with pytest.raises(UserError, match=r"raw/t2i/selection\.json"):
-        read_selection(str(tmp_path), "t2i")
 
 
 def test_a_folder_that_the_current_readers_have_listed_notices_a_new_sidecar(tmp_path, old_home):

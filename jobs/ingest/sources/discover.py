@@ -14,6 +14,7 @@ added or removed, all later shards therefore change, and the results of their re
 A changed reader may list an unchanged folder differently, which would make every output stale. So
 `raw/<family>/current/<source>.readers` states the `READERS_VERSION` that made a source's listings. Listings
 of an older version stay current while their outputs are in use and the source's files are unchanged.
+They never stay if the current readers find other splits, because test data would be trained on.
 """
 
 from __future__ import annotations
@@ -37,12 +38,12 @@ from nextscale.jobs.common.fingerprints.places import as_compared
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.ingest.sources import is_text
 from nextscale.jobs.ingest.sources.listings.changed_files import is_missing_file
+from nextscale.jobs.ingest.sources.listings.entries import facts_of
 from nextscale.jobs.ingest.sources.listings.stamps import read_stamped_files, revise_versions
 from nextscale.jobs.ingest.sources.listings.unchanged import Contents, Folder, is_unchanged
 from nextscale.jobs.ingest.sources.listings.unmounted import list_unmounted
 from nextscale.jobs.ingest.sources.places import Root, roots
 from nextscale.jobs.ingest.sources.read import reader_of
-from nextscale.jobs.ingest.sources.selection.home_selection import HomeSelection, read_selection
 from nextscale.jobs.ingest.sources.settings import Listed, Mix, OneSource, Source
 from nextscale.jobs.ingest.sources.shards import Shard, publish_shards, read_shards
 from nextscale.jobs.ingest.sources.survey.advice import NoRecordsError
@@ -60,7 +61,7 @@ from nextscale.jobs.ingest.sources.survey.tree import Tree
 
 VERSION = "2"
 
-READERS_VERSION = 1
+READERS_VERSION = 2
 """The version of the code that lists files. Raise it if a reader lists any unchanged source differently.
 
 It enters no fingerprint. A reader must still read the shards that its older versions have listed.
@@ -138,6 +139,14 @@ class _OlderListing:
         return is_unchanged([self._survey(*one) for one in self._trees], self.stored, new, listed)
 
     @cached_property
+    def has_wrong_splits(self) -> bool:
+        """Whether the current readers give any stored file, or its rows, another split."""
+        if isinstance(self.new, UserError):
+            return False
+        then, now = _index_splits(self.stored.shards), _index_splits(self.new.shards)
+        return any(now.get(name, splits) != splits for name, splits in then.items())
+
+    @cached_property
     def stored(self) -> Contents:
         """The stored shards of all drops, and the stored inventory."""
         shards = [shard for folder in self._outputs for shard in read_shards(folder)]
@@ -155,7 +164,7 @@ class _OlderListing:
         warning = (
             "this home keeps the listing that an older reader made, and the current reader "
             + (f"stops ({printable(self.new.what)})" if isinstance(self.new, UserError) else "differs")
-            + ". Captions or splits may be missing, so test data may be trained on. To list the source "
+            + ". Captions may be missing, or masks be read as photos. To list the source "
             f"again: --rebuild {SOURCE_SPECS[self.family].measuring_stage}+"
         )
         others = {one.part: f". {one.warning}" for one in new.summaries if one.warning}
@@ -203,6 +212,12 @@ class _OlderListing:
         return _owner(self.recipe, self.family)
 
 
+def _index_splits(shards: Sequence[Shard]) -> dict[str, tuple[object, ...]]:
+    """Return the split of each listed file and the rule for the splits of its rows, by the file's name."""
+    facts = ((file.uri, facts_of(file)) for shard in shards for file in shard.files)
+    return {name: (one.get("split", ""), one.get("split_by")) for name, one in facts}
+
+
 def raw_asset(family: str) -> str:
     """Return the asset key of a family's raw data, `raw/<family>`."""
     return f"raw/{family}"
@@ -233,7 +248,7 @@ def discover(
             continue
         owner, older = _owner(recipe, family), _OlderListing.find(recipe, home, family)
         corrected = older.fingerprints if older and older.can_stay else {}
-        if older and corrected and is_in_use(family):
+        if older and corrected and not older.has_wrong_splits and is_in_use(family):
             result = _log_summaries(older.keep())
             _publish_inventory(home, family, source, result)
         else:
@@ -243,6 +258,12 @@ def discover(
                 )
             result = listed[owner]
             _require_mounted_folders(recipe, home, family, result.entries)
+            if older and corrected and older.has_wrong_splits:
+                _LOG.warning(
+                    "an older reader missed splits of sources.%s, so earlier models may have trained on its "
+                    "test data. The source is listed again",
+                    family,
+                )
             _publish_source(home, family, source, result, corrected)
         if older:
             older.record_stamps()
@@ -353,7 +374,7 @@ def is_left_out(recipe: Recipe, home: str, family: Family) -> bool:
 def list_drops(recipe: Recipe, home: str, family: Family) -> dict[str, list[Shard]]:
     """Return the shards of each drop as `discover` would list them now, without writing or logging."""
     source, older = recipe.sources.given()[family], _OlderListing.find(recipe, home, family)
-    if older and older.can_stay:
+    if older and older.can_stay and not older.has_wrong_splits:
         return _drops(source, family, list(older.stored.shards))
     owner = _owner(recipe, family)
     found = older.require_new() if older else _list(owner, source, home, _settings(recipe))
@@ -467,11 +488,7 @@ def _list(
     found = _ListedSource()
     for part, one in _parts(source).items():
         if isinstance(one, Listed):
-            selection = read_selection(home, family) if home else HomeSelection()
-            ignores_compounds = selection.ignores_compounds and (
-                one.splits is None or _source_id(source) in selection.sources_ignoring_compounds
-            )
-            setting = Setting(family, one, part, selection.keeps_all_files, ignores_compounds)
+            setting = Setting(family, one, part)
             others = [other for other in settings if other.source is not one]
             stamps = _stamps_uri(home, family, source, part) if home else None
             try:

@@ -120,9 +120,7 @@ class Listed(Section):
     configuration, or else all.
     """
     splits: Literal["all"] | Splits | None = None
-    """The uses of the dataset's own splits, or `all` to train on all of them. Null: as with `{}`, except in a
-    home that was begun before splits were recognised, where it means `all`.
-    """
+    """The uses of the dataset's own splits, or `all` to train on all of them. Null: as with `{}`."""
 
     def __hash__(self) -> int:
         """Hash the source by its `uri`. Readers cache results by source, and `where` is not hashable."""

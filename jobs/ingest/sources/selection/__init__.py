@@ -9,6 +9,4 @@ held out or left out. The use is stored in the listing, with each file.
 
 Rows are chosen when they are read. `rows.py` gives each record its split, and applies the conditions of
 `where` (`conditions.py`).
-
-`home_selection.py` reads the exceptions that a home makes to these rules.
 """

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Collection, Iterable, Mapping, Sequence
-from contextlib import AbstractContextManager, nullcontext, suppress
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from itertools import chain
 
@@ -29,7 +28,7 @@ from nextscale.jobs.ingest.sources.selection.find_splits import FoundSplits
 from nextscale.jobs.ingest.sources.selection.masks import find_masks
 from nextscale.jobs.ingest.sources.selection.patterns import as_path, escape_brackets, matches_any
 from nextscale.jobs.ingest.sources.selection.record_files import keep_records, list_record_files
-from nextscale.jobs.ingest.sources.selection.split_names import find_keyword, ignore_compounds
+from nextscale.jobs.ingest.sources.selection.split_names import find_keyword
 from nextscale.jobs.ingest.sources.selection.split_uses import NO_SPLIT, SplitUses, choose_uses
 from nextscale.jobs.ingest.sources.settings import (
     AnyTableSource,
@@ -51,9 +50,6 @@ _TABLES = (FileType.PARQUET, FileType.JSON, FileType.CSV)
 _EXAMPLES = 5
 _SAMPLED_SHARDS = 8
 
-_Decision = tuple[FoundSplits | None, SplitUses]
-"""A source's splits, if it has any, and their uses."""
-
 
 def list_selected(setting: Setting, files: Sequence[FileInfo]) -> Listing:
     """Split the files that a source selects into shards, and store with each file how its split is used.
@@ -62,36 +58,24 @@ def list_selected(setting: Setting, files: Sequence[FileInfo]) -> Listing:
         UserError: the reader refuses the files. Or a pattern, a configuration, a split or a column that the
             source names does not exist; the message then lists what exists.
     """
-    with _recognise_names(setting):
-        choice = _FileChoice(setting, files)
-        shards = setting.reader.list_shards(setting.source, choice.choose_tables())
-        listing = shards if isinstance(shards, Listing) else Listing(shards)
-        records = choice.choose_records(listing)
+    choice = _FileChoice(setting, files)
+    shards = setting.reader.list_shards(setting.source, choice.choose_tables())
+    listing = shards if isinstance(shards, Listing) else Listing(shards)
+    records = choice.choose_records(listing)
     if not records:
         return listing
     _require_columns(setting, listing, setting.source.where, "where")
     if (wanted := setting.source.splits) == "all":
         return listing
     given = wanted or Splits()
-
-    def decide() -> _Decision:
-        found = _find_splits(setting, files, listing, records, choice.configs, given.column)
-        return found, choose_uses(found.sizes if found else {NO_SPLIT: len(records)}, given, setting.key)
-
-    if wanted is None and setting.keeps_all_files:
-        _warn_about_all_splits(setting, listing, *decide())
-        return listing
-    with _recognise_names(setting) as ignored:
-        found, uses = decide()
-        if found:
-            _apply_splits(setting, listing, records, found, uses, is_chosen=given.train is not None)
-        elif isinstance(setting.source, WebDatasetSource):
-            listing.notes.append(_TARS_WITHOUT_SPLITS)
-        elif not setting.has_file_records:
-            _note_searched_rows(listing, list(filter(is_any_table, records.values())))
-    if ignored and given.train is None:
-        with suppress(UserError):  # `held_out` may name a split that exists only without compound names.
-            _warn_about_compounds(setting, listing, ignored, (found, uses), decide())
+    found = _find_splits(setting, files, listing, records, choice.configs, given.column)
+    uses = choose_uses(found.sizes if found else {NO_SPLIT: len(records)}, given, setting.key)
+    if found:
+        _apply_splits(setting, listing, records, found, uses, is_chosen=given.train is not None)
+    elif isinstance(setting.source, WebDatasetSource):
+        listing.notes.append(_TARS_WITHOUT_SPLITS)
+    elif not setting.has_file_records:
+        _note_searched_rows(listing, list(filter(is_any_table, records.values())))
     return listing
 
 
@@ -103,11 +87,6 @@ def _note_searched_rows(listing: Listing, tables: Sequence[FileInfo]) -> None:
             f"all rows are training data: the first {FIRST_ROWS} rows of the first table state no splits. "
             "If later rows do, set splits.column"
         )
-
-
-def _recognise_names(setting: Setting) -> AbstractContextManager[set[str]]:
-    """Return a context in which names are read as the home always has. It yields the ignored compounds."""
-    return ignore_compounds() if setting.ignores_compounds else nullcontext(set())
 
 
 @dataclass
@@ -133,7 +112,7 @@ class _FileChoice:
         is_excluded = matches_any(CARD, self._exclude)
         found = next((read_configs(one) for one in self.files if one.uri == card and not is_excluded), ())
         self.configs = choose_configs(found, source.config, f"{self.setting.key}.config")
-        if source.config is None and (self.setting.keeps_all_files or self._includes_other_files()):
+        if source.config is None and self._includes_other_files():
             self.configs = found
         self._other_configs = [one for one in found if one not in self.configs]
 
@@ -168,7 +147,7 @@ class _FileChoice:
             reasons = ((file.uri, self._find_reason(path)) for path, file in records.items())
             self._reasons |= {uri: reason for uri, reason in reasons if reason}
         if self.setting.kind == "folder" and self.setting.medium is FileType.IMAGE:
-            self._leave_out_masks(records, listing)
+            self._leave_out_masks(records)
         card = f"{self.setting.root.folder}/{CARD}"
         if not source.include and (
             why := next((explain_unread_header(one) for one in self.files if one.uri == card), None)
@@ -216,18 +195,12 @@ class _FileChoice:
                     fix = f"Correct it; {count} found, such as {format_columns(found)}"
                     raise UserError(f"{pattern!r} matches no file", f"{self.setting.key}.{key}", fix)
 
-    def _leave_out_masks(self, records: Mapping[str, FileInfo], listing: Listing) -> None:
+    def _leave_out_masks(self, records: Mapping[str, FileInfo]) -> None:
         masks = {path for path in find_masks(records) if records[path].uri not in self._reasons}
         # A pattern that selects masks without their photos asks for them.
         if self.setting.source.include:
             masks &= find_masks([path for path, file in records.items() if file.uri not in self._reasons])
-        if masks and self.setting.keeps_all_files:
-            listing.add_warning(
-                f"{format_count(len(masks), 'image')} seem to be masks, such as {min(masks)}. This home has "
-                f"always read them as photos; to leave them out, set {self.setting.key}.exclude"
-            )
-        elif masks:
-            self._reasons |= {records[path].uri: _MASK for path in masks}
+        self._reasons |= {records[path].uri: _MASK for path in masks}
 
 
 def _require_columns(setting: Setting, listing: Listing, columns: Iterable[str], key: str) -> None:
@@ -271,54 +244,10 @@ def _apply_splits(
     listing.splits = uses.uses
     if set(uses.uses.values()) == {TRAIN}:
         return
-    note = (
-        f"splits, from {found.evidence}: {_describe(found, uses)}. To change that, set {setting.key}.splits"
-    )
+    described = uses.describe(found.sizes if found.files else {})
+    note = f"splits, from {found.evidence}: {described}. To change that, set {setting.key}.splits"
     listing.notes.insert(0, note)
     _store_uses(listing, records, found, uses)
-
-
-def _warn_about_all_splits(
-    setting: Setting, listing: Listing, found: FoundSplits | None, uses: SplitUses
-) -> None:
-    """Add a warning if a home that keeps all files trains on validation or test data."""
-    key = f"{setting.key}.splits"
-    if found and found.are_several and any(find_keyword(name) not in (TRAIN, None) for name in found.sizes):
-        listing.add_warning(
-            f"this home trains on all splits of the dataset, as it always has. With --set '{key}={{}}', "
-            f"{_describe(found, uses)}; the models are then trained again. "
-            f"To keep all splits without this warning: --set {key}=all"
-        )
-
-
-def _warn_about_compounds(
-    setting: Setting, listing: Listing, compounds: Collection[str], kept: _Decision, current: _Decision
-) -> None:
-    """Warn if a home would train on other data if it recognised the compound names in its source."""
-    (found, uses), key = current, f"{setting.key}.splits"
-    dropped = [name for name in compounds if kept[1].uses.get(name) == TRAIN != uses.uses.get(name)]
-    if found is None or not (
-        dropped or _measure_trained_fraction(*kept) != _measure_trained_fraction(*current)
-    ):
-        return
-    names = sorted(name for name, use in uses.uses.items() if use == TRAIN and name)
-    change = f"{key}={{}}" if setting.source.splits is None else f"{key}.train={json.dumps(names)}"
-    remedy = f"With --set '{change}', {_describe(found, uses)}"
-    if setting.source.splits is not None and not names:
-        remedy = f"To leave it out, set {setting.key}.exclude"
-    listing.add_warning(
-        f"this home has always taken {min(dropped or compounds)} for training data; do not evaluate on it. "
-        f"{remedy}; the models are then trained again"
-    )
-
-
-def _measure_trained_fraction(found: FoundSplits | None, uses: SplitUses) -> float:
-    sizes = found.sizes if found else {NO_SPLIT: 1}
-    return sum(size for name, size in sizes.items() if uses.uses[name] == TRAIN) / max(1, sum(sizes.values()))
-
-
-def _describe(found: FoundSplits, uses: SplitUses) -> str:
-    return uses.describe(found.sizes if found.files else {})
 
 
 def _find_splits(

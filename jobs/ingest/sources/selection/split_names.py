@@ -11,9 +11,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Iterator, Mapping
-from contextlib import contextmanager
-from contextvars import ContextVar
+from collections.abc import Collection, Iterable, Mapping
 from functools import lru_cache
 
 from nextscale.infra.outputs.splits import TEST, TRAIN, VALIDATION
@@ -49,27 +47,9 @@ _PLAIN_COMPOUND = re.compile(_WHOLE_NAME % _COMPOUND)
 _SHARD = re.compile(r"(?:.*/)?data/(\w+(?:\.\w+)*)-\d{5}-of-\d{5}[^/]*\.[^/]*", re.DOTALL)
 
 
-_IGNORED: ContextVar[set[str] | None] = ContextVar("ignored_compounds", default=None)
-
-
-@contextmanager
-def ignore_compounds() -> Iterator[set[str]]:
-    """Take compound names for ordinary words in a block, and yield a set that collects those that occur.
-
-    A home that has always listed its source in this way would otherwise have to train again.
-    """
-    ignored: set[str] = set()
-    token = _IGNORED.set(ignored)
-    try:
-        yield ignored
-    finally:
-        _IGNORED.reset(token)
-
-
 def find_keyword(name: str) -> str | None:
     """Return `train`, `validation` or `test` if a name such as `seg_val2017` has a keyword for that split."""
-    split, is_compound = _search_keyword(name)
-    return None if is_compound and _is_ignored(name) else split
+    return _search_keyword(name)[0]
 
 
 def find_split_column(columns: Iterable[str]) -> str | None:
@@ -80,7 +60,7 @@ def find_split_column(columns: Iterable[str]) -> str | None:
 
 def is_split(name: str) -> bool:
     """Return whether a name, such as `train`, `val2017` or `test-dev`, says nothing but which split it is."""
-    return is_simple_split(name) or (_PLAIN_COMPOUND.fullmatch(name) is not None and not _is_ignored(name))
+    return is_simple_split(name) or _PLAIN_COMPOUND.fullmatch(name) is not None
 
 
 def is_simple_split(name: str) -> bool:
@@ -152,12 +132,6 @@ def _search_keyword(name: str) -> tuple[str | None, bool]:
     if found := _COMPOUND_KEYWORD.search(name):
         return TEST if found["test"] else VALIDATION, True
     return None, False
-
-
-def _is_ignored(compound: str) -> bool:
-    if (ignored := _IGNORED.get()) is not None:
-        ignored.add(compound)
-    return ignored is not None
 
 
 def _choose_among_siblings(names: Collection[str]) -> dict[str, str]:

@@ -55,10 +55,6 @@ class Setting:
     family: str
     source: Listed
     part: str = ""
-    keeps_all_files: bool = False
-    """Whether all splits and masks are training data; see `selection.home_selection`."""
-    ignores_compounds: bool = False
-    """Whether names such as `testdev` are ordinary words instead of splits."""
 
     @property
     def key(self) -> str:

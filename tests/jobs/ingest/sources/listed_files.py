@@ -5,7 +5,6 @@ import json
 from nextscale.infra.files.storage import list_files
 from nextscale.jobs.ingest.sources.discover import list_shards
 from nextscale.jobs.ingest.sources.read import reader_of
-from nextscale.pipelines.migrate.listings import migrate_listings
 
 
 def put(folder, files):
@@ -14,17 +13,14 @@ def put(folder, files):
         (folder / name).write_bytes(content.encode() if isinstance(content, str) else content)
 
 
-def strip_to_old_home(home, splits_marker=b"compound names\n", without=()):
-    """Give a home an old release's markers, empty its raw data's folders `without`, and migrate it."""
+def strip_to_old_home(home, without=()):
+    """Make a home's listings look like an old release's, and empty its raw data's folders `without`."""
     for area in home.glob("raw/*"):
         for path in [
             *area.glob("current/*.readers"),
             *(one for name in without for one in area.glob(f"{name}/*")),
         ]:
             path.unlink()
-        if splits_marker is not None:
-            (area / "uses-splits").write_bytes(splits_marker)
-    migrate_listings(str(home))
 
 
 def lines(rows):

@@ -1,9 +1,7 @@
-"""Splits with compound names, such as `testdev` and `minival`, in new homes and in earlier ones."""
-
-import re
+"""Splits with compound names, such as `testdev` and `minival`."""
 
 import pytest
-from tests.jobs.ingest.sources.listed_files import put, strip_to_old_home
+from tests.jobs.ingest.sources.listed_files import put
 from tests.jobs.ingest.sources.split_layouts import (
     LAYOUTS,
     card,
@@ -15,13 +13,10 @@ from tests.jobs.ingest.sources.split_layouts import (
 )
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.recipe import read_recipe
 from nextscale.jobs.ingest.sources.classes import find_classes
-from nextscale.jobs.ingest.sources.discover import discover, inventory_of, raw_outputs
-from nextscale.jobs.ingest.sources.selection.split_names import find_keyword, ignore_compounds, is_split
+from nextscale.jobs.ingest.sources.selection.split_names import find_keyword, is_split
 from nextscale.jobs.ingest.sources.survey.scan import scan, tree_of
 from nextscale.jobs.ingest.sources.survey.setting import Setting
-from nextscale.pipelines import recipes
 
 TESTS = (
     "testdev testmini test-dev2017 testdev2015 testA testB test2015 devtest minitest teststd test_challenge "
@@ -81,43 +76,3 @@ def test_naming_testdev_does_not_select_the_test_split(tmp_path):
     write_images(tmp_path, "train", "test")
     with pytest.raises(UserError, match="no split 'testdev'"):
         read_all("t2i", tmp_path, splits={"train": "testdev"})
-
-
-@pytest.mark.parametrize("settings", [[], ["sources.t2i.splits={}"]])
-@pytest.mark.parametrize(
-    ("splits", "is_declared"),
-    [
-        (("validation", "testdev", "test"), True),
-        (("cats", "dogs", "testdev"), False),
-        (("train", "testdev"), False),
-    ],
-)
-def test_an_earlier_home_keeps_its_listing_until_it_asks(tmp_path, splits, is_declared, settings):
-    write_images(data := tmp_path / "data", *splits)
-    if is_declared:
-        write_card(data, *splits)
-
-    def list_in(home, *more):
-        recipe = read_recipe(
-            f"{recipes.__path__[0]}/photos.yaml", [f"sources.t2i.uri={data}", *settings, *more]
-        )
-        discover(recipe, home := str(tmp_path / home))
-        names = [folder.removeprefix(home) for folder in raw_outputs(recipe, home, "t2i").values()]
-        return names, inventory_of(recipe, home, "t2i")[1][0].warning or ""
-
-    with ignore_compounds():
-        stored, _ = list_in("old")
-    strip_to_old_home(tmp_path / "old", splits_marker=b"")  # Release 0.5.0 left this file empty.
-    for _ in range(2):
-        listing, warning = list_in("old")
-        assert listing == stored
-        assert "always taken testdev for training data; do not evaluate on it" in warning
-    assert list_in("new")[0] != stored
-    if settings and "cats" in splits:
-        assert "exclude" in warning
-        return
-    advice = re.search("--set '(.*?)'", warning)[1]
-    for _ in range(2):
-        listing, warning = list_in("old", advice)
-        assert listing == list_in("new", advice)[0] != stored
-        assert "testdev" not in warning

@@ -330,11 +330,11 @@ def test_a_wrong_split_is_one_line(tmp_path, splits, message):
         read_all("t2i", tmp_path, splits=splits)
 
 
-def test_an_existing_home_keeps_its_data_and_is_warned(tmp_path, caplog):
+def test_a_discovery_says_how_the_splits_are_used(tmp_path, caplog):
     put(data := tmp_path / "data", images("train/a.png", "train/a-mask.png", "val/b.png", "test/c.png"))
     recipe, home = read_recipe(PHOTOS, [f"sources.t2i.uri={data}"]), str(tmp_path / "home")
 
-    def list_again(recipe=recipe):
+    def list_again():
         discover(recipe, home)
         return raw_outputs(recipe, home, "t2i"), inventory_of(recipe, home, "t2i")[1][0]
 
@@ -343,11 +343,3 @@ def test_an_existing_home_keeps_its_data_and_is_warned(tmp_path, caplog):
     line = "train (1 file) is trained on, validation (1 file) is held out, test (1 file)"
     assert line in caplog.text
     assert (list_again()[0], summary.warning, summary.read) == (new, None, 3)
-    put(tmp_path / "home", {"raw/t2i/selection.json": '{"keeps_all_files": true}'})
-    old, summary = list_again()
-    assert old != new
-    assert "this home trains on all splits" in summary.warning
-    assert "seem to be masks" in summary.warning
-    assert (list_again()[0], summary.read) == (old, 4)
-    asked = read_recipe(PHOTOS, [f"sources.t2i.uri={data}", "sources.t2i.splits={}"])
-    assert list_again(asked)[1].notes[0].startswith("splits, from folder names")
