@@ -23,7 +23,7 @@ from nextscale.assets.evaluate import (
     task_evaluation,
 )
 from nextscale.assets.ingest import fetch
-from nextscale.assets.job_asset import JobAsset
+from nextscale.assets.job_asset import JobAsset, WrongResult
 from nextscale.assets.pack import data_cards, packing
 from nextscale.assets.partitions import FAMILIES
 from nextscale.assets.tokenize import diffusion, tokenizer, tokens
@@ -35,7 +35,7 @@ from nextscale.jobs.curate.redaction.settings import PHONE_CORRECTION, Redacting
 from nextscale.jobs.curate.texts.settings import CheckingTexts
 from nextscale.jobs.ingest.sources.discover import raw_asset
 
-_FACE_CORRECTION = "small faces are found in large images"
+_FACE_CORRECTION = WrongResult("small faces are found in large images")
 _SEMANTIC = "tokenizer/semantic"
 
 

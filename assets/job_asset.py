@@ -44,6 +44,16 @@ _CODE_PARTS = {
 }
 
 
+class WrongResult(str):
+    """A note in `JobAsset.corrections` for a fix before which the job's outputs were wrong.
+
+    Outputs of the earlier versions are stale instead of outdated, so no run reuses or resumes them. A run
+    stops before it would repeat a training or a VLM query for that reason.
+    """
+
+    __slots__ = ()
+
+
 @dataclass(frozen=True)
 class JobAsset:
     """The declaration of a pipeline step: its job, inputs, settings, partitioning and checks."""
@@ -103,7 +113,7 @@ class JobAsset:
     version: str = "1"
     """The version of the job's code. Raise it when the same inputs and settings give a different output.
 
-    Outputs of earlier versions stay in use until they are rebuilt.
+    Outputs of earlier versions stay in use until they are rebuilt, unless the fix is a `WrongResult`.
     """
     corrections: Mapping[str, str] = field(default_factory=dict)
     """A description of the fix in each job version, such as `{"4": "the loss ..."}`.
@@ -131,8 +141,18 @@ class JobAsset:
 
     @property
     def earlier_versions(self) -> tuple[str, ...]:
-        """The job's earlier version numbers, from the newest down to "1"."""
-        return tuple(str(number) for number in range(int(self.version) - 1, 0, -1))
+        """The job's earlier versions whose outputs stay in use, from the newest down."""
+        versions = (str(number) for number in range(int(self.version) - 1, 0, -1))
+        return tuple(one for one in versions if not self.list_faults(one))
+
+    def list_faults(self, version: str) -> list[str]:
+        """Return the `WrongResult` notes that apply to an output of a job version.
+
+        All of them apply if the version is not a number, as that of an adopted output.
+        """
+        number = int(version) if version.isdecimal() else 0
+        notes = self.corrections.items()
+        return [note for since, note in notes if isinstance(note, WrongResult) and int(since) > number]
 
     @property
     def code_part(self) -> str | None:

@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 
 from nextscale.assets.evaluate.benchmarks import GROUP, INTACT
-from nextscale.assets.job_asset import JobAsset
+from nextscale.assets.job_asset import JobAsset, WrongResult
 from nextscale.jobs.benchmarks.decontamination.settings import INDEX, Dataset, IndexSettings
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.scores.settings import score_name
@@ -50,5 +50,7 @@ def _index(name: str, dataset: Dataset | None) -> JobAsset:
         checks=(INTACT,),
         # Version 2 changed only how datasets are read, so other indexes keep version 1.
         version="2" if dataset else "1",
-        corrections={"2": "images in base64, in nested columns or in files were ignored"} if dataset else {},
+        corrections={"2": WrongResult("images in base64, in nested columns or in files are compared too")}
+        if dataset
+        else {},
     )

@@ -16,14 +16,16 @@ from nextscale.assets.checks import (
 from nextscale.assets.curate.plugin_stages import score_assets
 from nextscale.assets.ingest.fetch import records_asset
 from nextscale.assets.ingest.reader_corrections import add_correction, reader_version_fields
-from nextscale.assets.job_asset import JobAsset, stage
+from nextscale.assets.job_asset import JobAsset, WrongResult, stage
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.scores.settings import bounds_of
 from nextscale.jobs.curate.text.rules import RULES
 from nextscale.jobs.curate.text.settings import TextFilterSettings, TextMixSettings, TextScoreSettings
 from nextscale.jobs.ingest.sources.settings import MessagesSource
 
-_CHAT_CORRECTION = "dialogues that have images, videos or sounds, or are labelled as bad, are rejected"
+_CHAT_CORRECTION = WrongResult(
+    "dialogues that have images, videos or sounds, or are labelled as bad, are rejected"
+)
 
 
 def assets(recipe: Recipe) -> list[JobAsset]:

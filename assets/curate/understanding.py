@@ -28,7 +28,7 @@ from nextscale.assets.ingest.reader_corrections import (
     add_correction,
     reader_version_fields,
 )
-from nextscale.assets.job_asset import JobAsset, stage
+from nextscale.assets.job_asset import JobAsset, WrongResult, stage
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.vlm.settings import SPEED_ONLY
 from nextscale.jobs.curate.scores.settings import bounds_of
@@ -41,8 +41,10 @@ from nextscale.jobs.curate.understanding.settings import (
 )
 from nextscale.jobs.ingest.sources.settings import LlavaOneVisionSource, TableSource, without_fetch
 
-_TABLE_CORRECTION = "dialogues with a sound or a bad answer are rejected, and parts with a `value` are read"
-_LLAVA_CORRECTION = (
+_TABLE_CORRECTION = WrongResult(
+    "dialogues with a sound or a bad answer are rejected, and parts with a `value` are read"
+)
+_LLAVA_CORRECTION = WrongResult(
     "a dialogue is not kept without its image if that is in `images`, or is only a path in Parquet"
 )
 

@@ -31,7 +31,7 @@ from nextscale.assets.ingest.reader_corrections import (
     add_tar_correction,
     reader_version_fields,
 )
-from nextscale.assets.job_asset import JobAsset, stage
+from nextscale.assets.job_asset import JobAsset, WrongResult, stage
 from nextscale.infra.job import Resources
 from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.jobs.common.recipe import Recipe
@@ -58,7 +58,7 @@ _CLIP_CORRECTION = (
     "fades are left out of clips, a video whose time stamps start late is not damaged, and captions are read "
     "from tables of spans, parallel lists and yt-dlp's files"
 )
-_FRAME_CORRECTION = "the image filters and takedowns apply to every frame of a document"
+_FRAME_CORRECTION = WrongResult("the image filters and takedowns apply to every frame of a document")
 _SHOT_CORRECTION = (
     "motion is not taken for a dissolve or a fade, wipes and slideshows are cut, documents get sharp frames "
     "that differ from each other, and trimmed copies are found"

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from nextscale.assets.checks import Check, Published, Verdict, no_problems
 from nextscale.assets.evaluate.metrics import _lineage
-from nextscale.assets.job_asset import JobAsset
+from nextscale.assets.job_asset import JobAsset, WrongResult
 from nextscale.assets.tokenize.tokens import TOKENIZER
 from nextscale.assets.train.training import GPUS
 from nextscale.infra.job import Resources
@@ -45,7 +45,9 @@ def assets(recipe: Recipe, training: str | None = None) -> list[JobAsset]:
             thresholds={"first": {"stage": HOW_IT_RUNS}},
             resources=Resources(gpus=GPUS[recipe.device], without_workers=True),
             version="2",
-            corrections={"2": "some wrong edits and texts with false claims counted as right"},
+            corrections={
+                "2": WrongResult("wrong edits and texts with false claims no longer count as right")
+            },
         )
     ]
 

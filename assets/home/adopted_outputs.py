@@ -96,6 +96,7 @@ class AdoptedOutputs(BaseModel, frozen=True, extra="forbid"):
                 and output.partitions == parts
                 and all((one, part) in same for one, some in parts.items() for part in some)
                 and hashes[key][level] == self.settings[key][level]
+                and not assets[key].list_faults(VERSION)
                 and not (key in rebuilt and _is_readable(assets[key]))
             ):
                 same.add((key, partition))

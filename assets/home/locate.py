@@ -2,7 +2,8 @@
 
 An output's folder is named by a fingerprint of its settings and its inputs' manifests, so the folder is known
 as soon as the inputs are finished. If an older version of the job has built the output from the same settings
-and inputs, that folder is used instead. A frozen tokenizer keeps its folder when its data changes.
+and inputs, that folder is used instead, unless that version gave wrong results. A frozen tokenizer keeps its
+folder when its data changes.
 """
 
 from __future__ import annotations
@@ -227,7 +228,9 @@ class Locator:
         home, find = self.project.home, self.project.find_manifest
         if asset.key in self.project.rebuild or (frozen := read_frozen(home, freeze_key)) is None:
             return None
-        if not find(folder := asset.folder(home, None, frozen.fingerprint)):
+        if asset.list_faults(frozen.version) or not find(
+            folder := asset.folder(home, None, frozen.fingerprint)
+        ):
             return None
         inputs = {key: [storage.join(home, one) for one in some] for key, some in frozen.inputs.items()}
         older = None if frozen.version == asset.version else frozen.version

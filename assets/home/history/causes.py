@@ -38,11 +38,11 @@ def why_stale(locator: Locator, asset: JobAsset, partition: str | None, earlier:
     causes = list(_changes(then.settings, asset.compared_settings(project.recipe, partition))) if then else []
     if then and (replacement := find_replacement(project, then)):
         causes.insert(0, f"a default was unsafe: {replacement.reason}")
-    older = (
-        [_describe_older_code(asset, then.version)]
-        if then and then.version != asset.version and not causes
-        else []
-    )
+    older = []
+    if then and (faults := asset.list_faults(then.version)):
+        causes.insert(0, f"older code gave a wrong result; since then: {'; '.join(faults)}")
+    elif then and then.version != asset.version and not causes:
+        older = [_describe_older_code(asset, then.version)]
     try:
         place = locator.place(asset.key, partition)
     except NotReadyError as error:

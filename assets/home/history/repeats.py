@@ -74,6 +74,7 @@ def _explain_upgrade(project: Project, then: Origin, now: Origin) -> str:
     The result is "" if there is none, or if the user's settings or the raw data differ too.
     """
     remade, reasons, own = set[str](), set[str](), now.asset
+    assets, faults = {one.key: one for one in job_assets(project.recipe)}, set[str]()
     pairs, seen = [(then, now)], set[tuple[str, str]]()
     while pairs:
         then, now = pairs.pop()
@@ -82,9 +83,9 @@ def _explain_upgrade(project: Project, then: Origin, now: Origin) -> str:
             if not replacement or replacement.settings != hash_compared_settings(now.asset, now.settings):
                 return ""
             reasons.add(replacement.reason)
-        sizes = [{key: len(folders) for key, folders in one.inputs.items()} for one in (then, now)]
-        if sizes[0] != sizes[1]:
+        if not _has_same_inputs(then, now):
             return ""
+        faults.update(assets[now.asset].list_faults(then.version) if now.asset in assets else ())
         remade |= {now.asset} - {own} if then.version != now.version else set()
         inputs = {pair for key in then.inputs for pair in zip(then.inputs[key], now.inputs[key], strict=True)}
         for pair in inputs - seen:
@@ -96,8 +97,24 @@ def _explain_upgrade(project: Project, then: Origin, now: Origin) -> str:
                     return ""
                 pairs.append((before, after))
         seen |= inputs
+    return _describe_upgrade(reasons, faults, remade)
+
+
+def _has_same_inputs(then: Origin, now: Origin) -> bool:
+    """Return whether two outputs read the same assets, and equally many partitions of each."""
+    # A replaced default can add an input, such as the score of a block list.
+    keys = then.inputs.keys() | (now.inputs.keys() if then.settings == now.settings else ())
+    return then.inputs.keys() <= now.inputs.keys() and all(
+        key in then.inputs and len(then.inputs[key]) == len(now.inputs[key]) for key in keys
+    )
+
+
+def _describe_upgrade(reasons: set[str], faults: set[str], remade: set[str]) -> str:
+    """Describe the unsafe defaults, or else the wrong results, or else the assets that newer code rebuilt."""
     if reasons:
         return f"because a default was unsafe: {'; '.join(sorted(reasons))}"
+    if faults:
+        return f"because older code gave a wrong result; since then: {'; '.join(sorted(faults))}"
     return f"with the same settings, as newer code rebuilt {', '.join(sorted(remade))}" if remade else ""
 
 
