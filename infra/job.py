@@ -16,6 +16,7 @@ from pydantic import BaseModel, ConfigDict, Field, field_serializer
 from nextscale.infra.config.inference import PLAIN_INFERENCE, Inference
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import CATALOGUE, SOURCE_CHANGED, Counts
+from nextscale.infra.outputs.document import REDACTED
 from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, read_table
 from nextscale.infra.reporter import Reporter
 
@@ -104,9 +105,12 @@ def commit(
     """Build and write the manifest of a job's output, which marks the output as finished.
 
     `counts` must describe the stage's own input records. If source files changed during the run, their number
-    is added to the metadata.
+    is added to the metadata, and so is the number of redacted addresses.
     """
     files = tuple(files)
+    if redacted := sum(file.redacted for file in files):
+        metadata = metadata | {REDACTED: redacted}
+        files = tuple(file.model_copy(update={"redacted": 0}) for file in files)
     if counts.errored and any(file.path == CATALOGUE for file in files):
         reasons = read_table(storage.join(spec.output, CATALOGUE), ["reason"])["reason"].to_pylist()
         if changed := reasons.count(SOURCE_CHANGED):

@@ -13,6 +13,9 @@ from pydantic import BaseModel, ConfigDict, Field
 from nextscale.infra.families import BASE_FAMILY, SPECS
 from nextscale.infra.families import Family as Family
 
+REDACTED = "redacted_addresses"
+"""The key in a document's and in a manifest's metadata that counts the redacted e-mail addresses."""
+
 
 class TextSegment(BaseModel):
     """A piece of text in a document. `loss` says whether the training loss is computed on it."""

@@ -60,6 +60,8 @@ class FileEntry(BaseModel):
     rows: int = 0
     content: str = Field(default="", exclude_if=not_)
     """A hash of a curated tar's documents and images, which is equal for a whole and a shared tar."""
+    redacted: int = Field(default=0, exclude_if=not_)
+    """The number of e-mail addresses that a curated tar's documents have lost. Only receipts store it."""
 
     @property
     def identity(self) -> str:

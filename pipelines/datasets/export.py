@@ -174,10 +174,10 @@ def _card(records: Records) -> str:
 
 def _describe_privacy(records: Records, redaction: str | None) -> str:
     """Write the card's paragraph on removed private data. `redaction` describes `curation.redact`."""
-    if redaction is None and records.cleaner.redacts_addresses:
+    if records.keeps_credits and records.cleaner.redacts_addresses:
         redaction = (
-            f"Placeholders replace the e-mail addresses in texts ({records.cleaner.addresses:,}), "
-            "except in credits. Phone numbers and text in images are not redacted."
+            "Placeholders replace the e-mail addresses in texts, except in credits. "
+            "Phone numbers and text in images are not redacted."
         )
     kept = (
         "orientation, colour profile and credits"

@@ -28,14 +28,20 @@ class TextCleaner:
         """Whether addresses are replaced. Only `curation.redact.email: null` turns that off."""
         return self._emails.email is not None
 
+    @property
+    def redacts_credits(self) -> bool:
+        """Whether credits are redacted too, which they are if the recipe redacts phone numbers."""
+        return self._settings is not None and self._settings.phone is not None
+
     def clean_row(self, row: Row) -> Row:
         """Clean every text in a row's columns, at any depth."""
         return {name: self._clean_value(value) for name, value in row.items()}
 
     def clean_credits(self, licence: str, author: str, origin: str) -> Row:
-        """Build a row's credit columns. An author's address stays, unless the recipe redacts addresses."""
+        """Build a row's credit columns. An author's address stays, unless `redacts_credits` holds."""
         licence, author, origin = map(self._clean_urls, (licence, author, origin))
-        return {"license": licence, "author": redact(author, self._settings), "origin": origin}
+        author = redact(author, self._settings) if self.redacts_credits else author
+        return {"license": licence, "author": author, "origin": origin}
 
     def _clean_value(self, value: Any) -> Any:
         if isinstance(value, dict):

@@ -110,8 +110,8 @@ class Records:
 
     @property
     def keeps_credits(self) -> bool:
-        """Whether image files keep their artist and copyright notice. `curation.redact` removes these too."""
-        return self.recipe.curation.redact is None
+        """Whether image files keep their artist and copyright notice."""
+        return not self.cleaner.redacts_credits
 
     @cached_property
     def cleaner(self) -> TextCleaner:

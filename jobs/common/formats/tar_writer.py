@@ -7,7 +7,7 @@ from dataclasses import replace
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
-from nextscale.infra.outputs.document import Document, format_id
+from nextscale.infra.outputs.document import REDACTED, Document, format_id
 from nextscale.infra.outputs.manifest import FileEntry, Output
 from nextscale.jobs.common.formats.known_images import KnownImages, read_indexes
 from nextscale.jobs.common.formats.tar_index import (
@@ -53,7 +53,13 @@ def publish_documents(output: Output, path: str, documents: Iterable[tuple[Docum
     Raises:
         UserError: the storage does not return what was written.
     """
-    pairs, uri = sorted(documents, key=lambda pair: pair[0].sample_id), storage.join(output.uri, path)
+    pairs = sorted(documents, key=lambda pair: pair[0].sample_id)
+    redacted = sum(document.metadata.get(REDACTED, 0) for document, _ in pairs)
+    return _publish_sorted(output, path, pairs).model_copy(update={"redacted": redacted})
+
+
+def _publish_sorted(output: Output, path: str, pairs: list[tuple[Document, Media]]) -> FileEntry:
+    uri = storage.join(output.uri, path)
     previous = next(read_indexes([uri], skip_damaged=True), None)
     # A restored tar must keep its identity, even if `share_images` has changed since it was written.
     if previous and previous.identity == hash_members(previous.members):

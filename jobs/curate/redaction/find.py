@@ -27,13 +27,20 @@ _AT = (
 _IN_URL = "%40"
 _NAME_AT = rf"(?:{_LOCAL}++{_AT}|(?:(?!{_IN_URL}){_LOCAL})++{_IN_URL})"
 _DOT = r"(?:[.．]| ?[\[({<](?:dot|\.)[\])}>] ?)"
-_NO_DOMAINS = "png|jpe?g|gif|webp|svg|avif"
+_NO_DOMAINS = "png|jpe?g|gif|webp|svg|avif|bmp|tiff?|ico|heic|pdf|mp[34]|wav|js|css|json|txt"
 """The file extensions that are not top-level domains, so that `logo@2x.png` is not taken for an address."""
 _EMAIL = regex.compile(
     rf"(?:\G|(?<!{_LOCAL}))[.'-]*+(?P<address>{_NAME_AT}(?:{_LABEL}{_DOT}){{1,16}}\p{{Cf}}?"
     rf"(?!(?:{_NO_DOMAINS})\b)(?:xn--[a-z\d-]{{1,59}}|[{_LETTER}]{{2,24}}+))",
     regex.IGNORECASE,
 )
+_CODE = regex.compile(
+    r"[+_]++@"  # A decorator in a diff
+    r"|git@[\w.-]++[:/]\S|[^@]++@[\w.-]++:[/~]"  # The remote of git, and the path of scp
+    r"|[^@]++@[\w.]++(?<!\.(?:com|org|net|edu|gov|[a-z]{2}))\(",  # A matrix product, as in `q@k.transpose(`
+    regex.IGNORECASE,
+)
+"""The pattern that matches at the start of something that looks like an address, but is code."""
 _HAS_AT = regex.compile(f"{_AT}|{_IN_URL}", regex.IGNORECASE)
 
 _DASH = r"\-‐-―−－"
@@ -88,7 +95,8 @@ _CONTEXT = 24
 def find_emails(text: str) -> Iterator[Span]:
     """Yield the spans of the e-mail addresses in a text, in order, including `name [at] host [dot] org`."""
     if _HAS_AT.search(text):
-        yield from (found.span("address") for found in _EMAIL.finditer(text))
+        spans = (found.span("address") for found in _EMAIL.finditer(text))
+        yield from (span for span in spans if not _CODE.match(text[span[0] : span[1] + 2]))
 
 
 def find_phones(text: str, regions: Sequence[str]) -> Iterator[Span]:

@@ -22,7 +22,7 @@ import pyarrow.compute as pc
 from nextscale.infra.config.inference import Inference
 from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.outputs.catalogue import count_rows
-from nextscale.infra.outputs.document import Document, ImageSegment, format_id
+from nextscale.infra.outputs.document import REDACTED, Document, ImageSegment, format_id
 from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.formats.curated_tars import LARGEST_SQUARE, Media
@@ -60,7 +60,7 @@ from nextscale.jobs.curate.originals import (
     remove_padding,
 )
 from nextscale.jobs.curate.pictures.settings import Captions
-from nextscale.jobs.curate.redaction.apply import redact
+from nextscale.jobs.curate.redaction.apply import count_addresses, redact
 from nextscale.jobs.curate.scores.join import rows_for
 from nextscale.jobs.curate.scores.settings import CAPTIONER
 from nextscale.jobs.curate.sharing import commit_documents, open_output
@@ -143,7 +143,8 @@ def run(spec: JobSpec[CaptionSettings], report: Reporter) -> Manifest:
             verdicts[number] = _check_caption(verdicts[number], findings[number], settings, is_model)
         _doubt_shared_captions(rows, verdicts, findings, by_model)
         catalogue = add_findings(catalogue, findings)
-    verdicts = _finish_captions(rows, verdicts, read_classes(folder), settings)
+    verdicts, addresses = _finish_captions(rows, verdicts, read_classes(folder), settings)
+    figures |= {REDACTED: addresses} if addresses else {}
     texts, reasons, details = ([verdict[part] for verdict in verdicts] for part in range(3))
     own = reject(set_column(catalogue, "text", texts, pa.string()), reasons, details)
     documents = partial(image_documents, source=settings.source, earlier=earlier)
@@ -214,8 +215,8 @@ def _doubt_shared_captions(
 
 def _finish_captions(
     rows: list[Row], verdicts: list[Verdict], classes: Mapping[str, str], settings: CaptionSettings
-) -> list[Verdict]:
-    """Apply the fallback caption, the template and the redaction to each row's caption."""
+) -> tuple[list[Verdict], int]:
+    """Apply the fallback caption, the template and the redaction, and count the redacted addresses."""
     verdicts = [
         apply_template(
             fallback_caption(classes[row["source"]], settings.captions) if own[1] == "no_caption" else own,
@@ -224,12 +225,13 @@ def _finish_captions(
         for row, own in zip(rows, verdicts, strict=True)
     ]
     # Redact here and not in `write`, because documents must be reproducible from the catalogue.
+    addresses = count_addresses((text for text, *_ in verdicts if text), settings.redact)
     if settings.redact:
         verdicts = [
             judge_caption(redact(one[0], settings.redact), None, settings.captions) if one[0] else one
             for one in verdicts
         ]
-    return verdicts
+    return verdicts, addresses
 
 
 def _split_units(units: list[Unit[ShardRows]]) -> list[Unit[ShardRows]]:

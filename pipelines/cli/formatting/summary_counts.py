@@ -2,15 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections import Counter
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, get_args
 
 from rich.markup import escape
 
 from nextscale.infra.families import BASE_FAMILY
+from nextscale.infra.outputs.document import REDACTED
+from nextscale.infra.outputs.manifest import find_manifest
 from nextscale.infra.outputs.tally import Tally
 from nextscale.infra.system.terminal_text import printable
+from nextscale.jobs.curate.redaction.settings import Redacting
 from nextscale.pipelines.api.console import COUNTS, make_console, start_table
 from nextscale.pipelines.workspace.data.dataset import Dataset, find_datasets, subtract_restored, sum_counts
 from nextscale.pipelines.workspace.data.flows import Flow, Origin, describe_forgotten, find_flows
@@ -43,7 +47,7 @@ class _Family:
     own: list[_Row]
 
 
-def print_counts(made: RunResult, assets: Iterable[JobAsset], verbose: bool) -> None:
+def print_counts(made: RunResult, assets: Collection[JobAsset], verbose: bool) -> None:
     """Print how many records a run kept and rejected, over all partitions.
 
     Several families get one row each. With a single family, or with `verbose`, every flow gets a row, and
@@ -56,19 +60,32 @@ def print_counts(made: RunResult, assets: Iterable[JobAsset], verbose: bool) -> 
         return
     is_partial = any(flow.stages[-1] not in counts for one in families.values() for flow in one.dataset.flows)
     lines = _print_flows(rows) if verbose or len(families) == 1 else _print_families(families, is_partial)
-    for line in filter(None, [*lines, describe_forgotten(made.home)]):
+    for line in filter(None, [*lines, _describe_redacted(made, assets), describe_forgotten(made.home)]):
         make_console().print(escape(printable(line)))
 
 
-def describe_counts(made: RunResult, assets: Iterable[JobAsset]) -> Iterator[str]:
-    """Yield one line with the records that each family kept, and a line on forgotten records if any."""
+def describe_counts(made: RunResult, assets: Collection[JobAsset]) -> Iterator[str]:
+    """Yield one line with the records that each family kept, and lines on redacted and forgotten ones."""
     parts = []
     for family, one in _count_families(made, assets).items():
         errored = one.tally.errored + sum(row.tally.errored for row in one.earlier)
         total, _ = subtract_restored(one.tally)
         parts.append(f"{family} {one.tally.kept:,} of {total:,}{f' ({errored:,} errored)' * bool(errored)}")
     if parts:
-        yield from filter(None, [f"records kept: {', '.join(parts)}", describe_forgotten(made.home)])
+        yield f"records kept: {', '.join(parts)}"
+        yield from filter(None, [_describe_redacted(made, assets), describe_forgotten(made.home)])
+
+
+def _describe_redacted(made: RunResult, assets: Iterable[JobAsset]) -> str:
+    """Return a line with the number of e-mail addresses that each family has lost, or "" if none has."""
+    curated = (one for one in assets if one.group.startswith("curation") and not one.corrects)
+    keys = {one.key for one in curated if isinstance(one.settings(made.recipe, None), Redacting)}
+    counts = Counter[str]()
+    for output in made.outputs if made.recipe.curation.redact else ():
+        if output.asset in keys and (manifest := find_manifest(output.folder)):
+            counts[output.asset.partition("/")[0]] += manifest.metadata.get(REDACTED, 0)
+    parts = [f"{family} {number:,}" for family, number in counts.items() if number]
+    return f"e-mail addresses redacted: {', '.join(parts)}" if parts else ""
 
 
 def _count_families(made: RunResult, assets: Iterable[JobAsset]) -> dict[str, _Family]:

@@ -49,6 +49,8 @@ PHONES = [
     "01 99 00 12 34",
 ]
 OTHERS = [
+    "git clone git@github.com:owner/repo.git, git+ssh://git@example.org/a, scp me@host.org:/tmp/a .",
+    "@app.route('/')\n+@pytest.mark.slow\n-@app.get\nq@k.transpose(1, 2), user@2x.png, clip@hd.mp4",
     "logo@2x.png, react@18.2.0, @jane, 5 @ 3.50, meet me @ home.Later",
     "2024-11-30 09:17, 05.11.2020, 1914-1918, 12/25/2019",
     "LinkedAccountId: 215805592, order 10023456, build 2024 1130 0917, 2147483647",
@@ -129,12 +131,17 @@ def test_no_surroundings_hide_a_line_of_contacts(before, after):
 def test_only_the_outputs_that_look_for_phone_numbers_are_outdated_by_the_rules_for_sizes():
     def corrected(*settings):
         assets = job_assets(read_recipe(str(SHIPPED / "folder.yaml"), ["sources.t2i.uri=.", *settings]))
-        return {one.key for one in assets if one.corrections.get(one.version) == PHONE_CORRECTION}
+        return {one.key for one in assets if PHONE_CORRECTION in one.corrections.values()}
 
     assert "t2i/captioned" in (keys := corrected("curation.redact={}"))
     assert "t2i/scored" not in keys
     assert corrected() == corrected("curation.redact={phone: null}") == set()
     assert len(corrected('curation.t2i.scores.private={target: "builtin:personal"}')) == 1
+
+
+def test_a_url_loses_its_login_and_keeps_its_host():
+    text = "Ask jane@example.org, or see https://jane:hunter2@example.org/2.jpg"
+    assert redact(text, Redaction()) == "Ask [email], or see https://example.org/2.jpg"
 
 
 def test_a_document_keeps_its_id_and_supervision():

@@ -59,6 +59,7 @@ def root(ray_session, tmp_path_factory):
     settings += [
         "curation.edit={synthetic: null, met: 0, filters: {min_side: 64}}",
         "curation.understanding={}",
+        "curation.redact=null",  # As in an earlier home, only the export redacts.
     ]
     nextscale.Project("finetune", root / "home", settings).build(
         "t2i/captioned,edit/mixed,understanding/dialogues"
@@ -105,7 +106,7 @@ def test_captioned_images(root, form, in_process, tmp_path):
         assert_only_private_data_is_gone(row["image"]["bytes"], root / "t2i" / name)
     card = (tmp_path / "out/README.md").read_text()
     assert "- Photos from https://example.org/2.jpg\n" in card
-    assert "e-mail addresses in texts (1)" in card
+    assert "e-mail addresses in texts, except in credits" in card
 
 
 def test_edits(root, in_process, tmp_path):
@@ -130,6 +131,7 @@ def test_dialogues(root, tmp_path):
     ("settings", "address", "author"),
     [
         (None, "[email]", AUTHOR),
+        (Redaction(phone=None), "[email]", AUTHOR),
         (Redaction(email="(hidden)"), "(hidden)", "A. Painter <(hidden)>"),
         (Redaction(email=None), "jane@example.org", AUTHOR),
     ],
