@@ -80,6 +80,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "jobs.curate.corrections.outlines",
         "jobs.curate.corrections.texts",
         "jobs.curate.pictures.thresholds",
+        "jobs.curate.scores.builtin_settings",
         "jobs.common.fingerprints",
         "jobs.common.formats.tar_index",
         "jobs.common.formats.tar_reader",

@@ -118,7 +118,7 @@ def language(captions: Sequence[str], paragraphs: Sequence[str], foreign: Sequen
     scores = {name: np.array([score for score, _ in identify(texts)]) for name, texts in groups.items()}
     rejected = {
         f"rejected at {limit}": {name: int((values < limit).sum()) for name, values in scores.items()}
-        for limit in (0.5, 0.1, Language.limits["min"], 0.001)
+        for limit in (0.5, 0.1, Language.limits().min, 0.001)
     }
     return rejected | {"texts": {name: len(texts) for name, texts in groups.items()}}
 
@@ -161,7 +161,7 @@ def overlap_of_texts(
     planted = [f"{paragraphs[0]}\n{prompt.upper()}!" for prompt in prompts]
     groups = {"captions": captions, "paragraphs": paragraphs, "planted": planted}
     return {"prompts": len(prompts)} | {
-        f"{name}_rejected": sum(index.best(one)[0] > Overlap.limits["max"] for one in texts)
+        f"{name}_rejected": sum(index.best(one)[0] > Overlap.limits().max for one in texts)
         for name, texts in groups.items()
     }
 

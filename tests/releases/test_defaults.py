@@ -21,10 +21,10 @@ ROOT = Path(__file__).parents[2]
 DECAY = ("jobs/train/settings.py", "decay_embeddings: bool = False", "decay_embeddings: bool = True")
 CHANGES = {
     "stages.pretrain.decay_embeddings": (DECAY, False, True),
-    "curation.check_texts": (
-        ("jobs/common/recipe/__init__.py", "check_texts: bool = False", "check_texts: bool = True"),
-        False,
-        True,
+    "curation.t2i.scores.foreign.min": (
+        ("jobs/curate/scores/builtin_settings.py", "min: float | None = 0.01", "min: float | None = 0.02"),
+        0.01,
+        0.02,
     ),
     # Unlike the others, this key is always fingerprinted, and lies in a section that the recipe leaves out.
     "curation.text.filters.min_stop_words": (
@@ -41,11 +41,11 @@ CHANGES = {
 
 UNSAFE = (
     DECAY,
-    ("assets/home/home_file.py", "FORMAT = 2", "FORMAT = 3"),
+    ("assets/home/home_file.py", "FORMAT = 3", "FORMAT = 4"),
     (
         "pipelines/migrate/unsafe_defaults.py",
-        "] = ()",
-        "] = [UnsafeDefault(3, 'Stage', 'decay_embeddings', True, 'embeddings exploded')]",
+        "UnsafeDefault] = (",
+        "UnsafeDefault] = (UnsafeDefault(4, 'Stage', 'decay_embeddings', True, 'embeddings exploded'),",
     ),
 )
 
@@ -80,7 +80,10 @@ def test_an_old_home_stays_fresh_and_a_new_home_gets_the_new_default(open_projec
     begin("begun-today", "recipe.yaml")
     run = make_next_release(tmp_path, [edit for edit, *_ in CHANGES.values()])
     homes = ["home", "begun-today", "new"]
-    commands = [["recipe", key, *RECIPE, "--home", home, "--json"] for home in homes for key in CHANGES]
+    score = '--set=curation.t2i.scores.foreign={target: "builtin:language"}'
+    commands = [
+        ["recipe", key, *RECIPE, score, "--home", home, "--json"] for home in homes for key in CHANGES
+    ]
     status, again, *shown = run(["status", "--json"], ["run", *RECIPE, "--json"], *commands)
 
     assert {one["state"] for one in list_states(status).values()} == {"fresh"}

@@ -56,11 +56,11 @@ def test_a_home_is_migrated_once_and_only_its_records_change(open_project, caplo
     assert resume(home).recipe.share_images == (release >= "0.7.0")
     assert read_files(home) == after
     assert [one.getMessage().partition(".")[0][:17] for one in caplog.records] == ["migrated the home"]
-    assert json.loads(after["home.json"])["format"] == 2
+    assert json.loads(after["home.json"])["format"] == 3
     assert after["recipes/unmigrated.yaml"] == before["recipes/current.yaml"]
     assert before.keys() <= after.keys()
     changed = {name for name in after if after[name] != before.get(name)} - {"home.json", "corrections.json"}
-    assert all(name.startswith("recipes/") or name.endswith("/selection.json") for name in changed)
+    assert all(name.startswith("recipes/") for name in changed)
 
 
 @pytest.mark.parametrize(("release", "home"), HOMES)

@@ -9,29 +9,38 @@ from pydantic import BaseModel
 
 from nextscale.infra.config.section import TAGS, default_to_json, get_default
 from nextscale.infra.config.yaml_model import _has_tag
+from nextscale.jobs.common.fingerprints.baseline import KeptDefaults
 from nextscale.jobs.common.recipe import Recipe
 
 
-def find_default(values: Any, key: str) -> Any:
+def find_default(values: Any, key: str, kept: KeptDefaults | None = None) -> Any:
     """Return the default of a dotted key, or None if the key is unknown or has no default.
 
-    `values` are a recipe's values before validation. Their tags select the types of the sections on the way.
+    Args:
+        values: a recipe's values before validation. Their tags select the types of the sections on the way.
+        kept: the defaults that apply in place of the code's.
     """
+    parent, _, name = key.rpartition(".")
+    if (section := find_section(values, key)) is None:
+        entries = find_default(values, parent, kept) if parent else None
+        return entries.get(name) if isinstance(entries, dict) else None
+    default = default_to_json(get_default(section.model_fields[name]))
+    return kept.list_values(section).get(name, default) if kept else default
+
+
+def find_section(values: Any, key: str) -> type[BaseModel] | None:
+    """Return the class that declares a dotted key, or None for an unknown key or an entry of a mapping."""
     annotation: Any = Recipe
-    default = None
+    kind = None
     for name in key.split("."):
         tags = [values[tag] for tag in TAGS if tag in values] if isinstance(values, dict) else []
         kinds = sorted(_list_kinds(annotation), key=lambda kind: not _is_tagged(kind, tags))
         kind = next((one for one in kinds if get_origin(one) is dict or name in one.model_fields), None)
         if kind is None:
             return None
-        if get_origin(kind) is dict:
-            annotation, default = get_args(kind)[1], default.get(name) if isinstance(default, dict) else None
-        else:
-            field = kind.model_fields[name]
-            annotation, default = field.annotation, get_default(field)
+        annotation = get_args(kind)[1] if get_origin(kind) is dict else kind.model_fields[name].annotation
         values = values.get(name) if isinstance(values, dict) else None
-    return default_to_json(default)
+    return None if get_origin(kind) is dict else kind
 
 
 def _list_kinds(annotation: Any) -> Iterator[Any]:

@@ -23,6 +23,37 @@ PREFIX = "builtin:"
 Input = Literal["image", "text", "file", "metadata"]
 
 
+class Limits(Section):
+    """The default `min` and `max` of a built-in score. They are a section, so that a home can keep them."""
+
+    min: float | None = None
+    max: float | None = None
+
+
+class CountLimits(Limits):
+    """The limits of a score that counts findings, of which a record may have none."""
+
+    max: float | None = 0.0
+
+
+class FractionLimits(Limits):
+    """The limits of a probability or a fraction."""
+
+    max: float | None = 0.5
+
+
+class WatermarkLimits(Limits):
+    """The limits for the default watermark classifier, which gives most clean photos more than 0.5."""
+
+    max: float | None = 0.94
+
+
+class LanguageLimits(Limits):
+    """The limits of the confidence that a text is in an allowed language."""
+
+    min: float | None = 0.01
+
+
 class Builtin(Section):
     """The base class for the `options` of a built-in score, which also names the score's implementation."""
 
@@ -37,17 +68,22 @@ class Builtin(Section):
     Each note raises the version of the score's asset. Stored scores stay in use until they are rebuilt.
     """
     of: ClassVar[Input] = "image"
-    limits: ClassVar[dict[str, float]] = {}
+    limits: ClassVar[type[Limits]] = Limits
     """The score's default `min` and `max`, which apply unless the recipe sets them."""
     label: ClassVar[str | None] = None
     """The name of a text column stored next to the score. If set, the scorer returns (number, text) pairs."""
+
+    @classmethod
+    def choose_limits(cls, _options: object, /) -> type[Limits]:
+        """Return the default limits that suit a score's options, which may not be validated yet."""
+        return cls.limits
 
 
 class _Classifier(Builtin):
     """The options of a score that is the highest probability of a forbidden label among a record's images."""
 
     runs = "nextscale.jobs.curate.scores.classifier:Classifier"
-    limits: ClassVar[dict[str, float]] = {"max": 0.5}
+    limits = FractionLimits
 
     model: Annotated[str, Weights()]
     """A transformers image classifier or, with `allowed`, an image-text model such as SigLIP or CLIP."""
@@ -80,13 +116,22 @@ class Watermark(_Classifier):
     forbidden: list[str] = Field(default=["Watermark"], min_length=1)
     """The labels to reject, whose probabilities are summed. With `allowed`: descriptions of images."""
 
+    @classmethod
+    def choose_limits(cls, options: object, /) -> type[Limits]:
+        """Return the limits that were measured for the default model, unless the options name another."""
+        default = cls.model_fields["model"].default
+        model = (
+            options.get("model", default) if isinstance(options, dict) else getattr(options, "model", default)
+        )
+        return WatermarkLimits if str(model).partition("@")[0] == default else cls.limits
+
 
 class Hashes(Builtin):
     """`builtin:hashes`: 1 if a file of the record is on a block list, else 0. It applies to all families."""
 
     runs = "nextscale.jobs.curate.scores.blocked_hashes:BlockedHashes"
     of = "file"
-    limits: ClassVar[dict[str, float]] = {"max": 0}
+    limits = CountLimits
 
     path: Annotated[str, _BlockList, Weights("path")]
     """The block list: a file or folder of files with one MD5, SHA-1, SHA-256 or perceptual hash per line."""
@@ -103,7 +148,7 @@ class Licences(Builtin):
         "more spellings of licences are recognised",
         "spellings such as CC_BY_4_0 are recognised, and IGO and country ports keep their names",
     )
-    limits: ClassVar[dict[str, float]] = {"max": 0}
+    limits = CountLimits
     label = COLUMN
 
     key: str | None = None
@@ -132,7 +177,7 @@ class Language(Builtin):
         "names of several words do not make a caption foreign",
         "a caption is foreign only on clear evidence, not for its dishes, species or places",
     )
-    limits: ClassVar[dict[str, float]] = {"min": 0.01}
+    limits = LanguageLimits
     label = "language"
 
     allow: list[Annotated[str, Field(pattern="^[a-z]{2,3}$")]] = Field(default=["en"], min_length=1)
@@ -144,8 +189,8 @@ class Personal(Builtin):
 
     runs = "nextscale.jobs.curate.redaction.apply:count_personal"
     of = "text"
-    corrections = (PHONE_CORRECTION,)
-    limits: ClassVar[dict[str, float]] = {"max": 0}
+    corrections = (PHONE_CORRECTION, "code such as `git@host.org:repo` is not taken for an address")
+    limits = CountLimits
 
     regions: Regions = REGIONS
     """Countries (ISO 3166) whose phone numbers are also recognised without a calling code."""
@@ -159,7 +204,7 @@ class Overlap(Builtin):
     """
 
     of = "file"  # This score has a job of its own, so it does not set `runs`.
-    limits: ClassVar[dict[str, float]] = {"max": 0.5}
+    limits = FractionLimits
     label = "overlaps"
 
     skip: list[str] = Field(default=[])

@@ -73,7 +73,8 @@ class PerRecord(Plugin):
             return super()._with_code(values, info)  # type: ignore[operator]
         if values.get("of") not in (None, builtin.of):
             raise ValueError(f"{values['target']} always uses `of: {builtin.of}`. Remove `of`")
-        limits = builtin.limits if issubclass(cls, Bounds) else {}
+        defaults = builtin.choose_limits(values.get("options")).model_validate({}, context=info.context)
+        limits = defaults.model_dump(exclude_none=True) if issubclass(cls, Bounds) else {}
         return limits | values | {"of": builtin.of, "code": None}
 
     @field_validator("options", mode="wrap")

@@ -52,7 +52,7 @@ SHORT_FOREIGN = [
 
 
 def kept(texts, *allow):
-    return [score >= Language.limits["min"] for score, _ in Identifier(allow)(texts)]
+    return [score >= Language.limits().min for score, _ in Identifier(allow)(texts)]
 
 
 def test_foreign_captions_are_rejected_and_named_in_any_case():
