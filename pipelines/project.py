@@ -18,7 +18,7 @@ from nextscale.infra.files import storage
 from nextscale.infra.plugins.trust import trust
 from nextscale.jobs.common.fingerprints.baseline import KeptDefaults, list_changed_defaults
 from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.includes import parse_recipe
+from nextscale.jobs.common.recipe.includes import SHIPPED, parse_recipe
 from nextscale.pipelines.migrate.recipe_formats import convert_recipe
 from nextscale.pipelines.workspace.home import Workspace, open_home, resume
 
@@ -39,9 +39,13 @@ def load_recipe(path: str | None = None, overrides: list[str] | None = None) -> 
     # Only the recipe that the environment names is known to run in the home.
     home_file = HomeFile(defaults=list_changed_defaults()) if path else read_home_file(open_home())
 
+    # The text of a shipped recipe relies on the current defaults.
+    is_shipped = chosen != DEMO_RECIPE and Path(chosen).resolve().is_relative_to(SHIPPED.resolve())
+    current = list_changed_defaults() if is_shipped else {}
+
     def convert(values: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
         values, of_format = convert_recipe(values, home_file.recipe_format)
-        return values, KeptDefaults(home_file.defaults, of_format).context
+        return values, KeptDefaults(home_file.defaults, current, of_format).context
 
     recipe = load_yaml_model(Recipe, chosen, overrides, parse=parse_recipe, convert=convert)
     if path or not _is_stored(chosen):

@@ -27,7 +27,10 @@ variants:
 sources:
   t2i: {kind: scenes, count: 8000}
 curation:
+  check_texts: false    # the published results were measured without the settings that are off here
+  redact: null
   t2i:
+    altered_copies: null
     filters: {min_side: 64, min_entropy: 0.27, min_sharpness: 10, max_border: 0.94, max_frame: 1}
     duplicates: {max_distance: 2, max_colour_difference: 4}
 levels:

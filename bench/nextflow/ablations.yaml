@@ -15,7 +15,10 @@ sources:
   t2i: {kind: folder, uri: ./images}
 
 curation:
+  check_texts: false    # the published results were measured without the settings that are off here
+  redact: null
   t2i:
+    altered_copies: null
     filters: {min_side: 48, min_entropy: 0, min_sharpness: 0, max_border: 1, max_frame: 1}
     duplicates: {max_distance: 0, max_colour_difference: 0}
 

@@ -41,7 +41,7 @@ class Inference(Section):
     """Whether a CPU uses faster algorithms that round differently: Winograd's convolution in a published
     autoencoder, and one thread for each part of a long pack in the transformer's training.
     """
-    reduced_decoding: bool | None = None
+    reduced_decoding: bool | None = True
     """Whether JPEGs above 2 megapixels are decoded at a reduced size for tokens, embeddings and subjects.
 
     That is several times as fast, and changes the resized pixels slightly. Null decodes them in full.

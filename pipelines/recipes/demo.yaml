@@ -9,7 +9,7 @@
 # Change a setting for one run with `nextscale demo --set stages.alignment.steps=20`, or copy the file
 # and run the copy with `nextscale run --recipe my.yaml`. Misspelt keys are errors; they are never ignored.
 
-format: 3        # selects the defaults; keep this line in a copy, so that later releases use the same ones
+format: 3
 name: demo
 seed: 0          # for everything random: shuffles, self-correction, initial weights
 
@@ -57,6 +57,7 @@ curation:
     duplicates:
       max_distance: 2            # bits of the 64-bit perceptual hash
       max_colour_difference: 4   # in brightness or tint, on a scale from 0 to 255
+    altered_copies: null         # a mirrored scene is another scene, with another caption
     topics:
       by: picture       # classifies the image's embedding from the `semantic` encoder below; or `caption`
       prompt: a {}      # template that makes a word read like a caption
@@ -89,9 +90,7 @@ curation:
     max_similarity: 0.999
     min_similarity: -1  # off: the small encoder finds a shape on another background dissimilar
   video:
-    filters:            # a rank of 1 keeps all clips; the defaults keep only the most aesthetic and sharpest
-      max_looks_rank: 1
-      max_clarity_rank: 1
+    filters: {max_looks_rank: 1, max_clarity_rank: 1}   # a rank of 1 keeps all clips; 0.3 keeps the best 30%
     motion:
       min_change: 0.001 # the fraction of the frame that must move; a small shape covers little of it
   text:

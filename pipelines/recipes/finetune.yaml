@@ -10,7 +10,6 @@
 format: 3
 name: finetune
 seed: 0
-inference: {reduced_decoding: true}   # decodes large JPEGs at a reduced size
 
 model:
   pretrained: builtin   # shapes only; for photos `flowers-v2`; or a folder that `nextscale export` wrote, or a hub name
@@ -23,7 +22,6 @@ sources:
     drop_shards: 256
 
 curation:
-  check_texts: true     # cleans texts, and rejects refusals and error messages; see docs/reference/text-checks.md
   t2i:
     filters:            # you chose these images, so only broken ones are rejected
       min_side: 32
@@ -34,6 +32,7 @@ curation:
     duplicates:         # images of one thing look alike
       max_distance: 0
       max_colour_difference: 0
+    altered_copies: null   # keeps the crops and mirror images that you have made on purpose
 
 # For images without captions:
 # vlm: {kind: transformers, model: HuggingFaceTB/SmolVLM-256M-Instruct}
@@ -96,9 +95,7 @@ fit:                    # adapts the values above to the model, the sources and 
       curation: {rewritten: 0, knowledge: 0, inverted: 0, text_rich: null}
     video:
       curation:
-        crop_bars: true
-        filters: {min_side: 32, max_looks_rank: 1, max_clarity_rank: 1}
-        classes: {}
+        filters: {min_side: 32}
         source_scores: {min_aesthetic: null, min_clarity: null, min_motion: null}
         max_frames: 3   # a pack has room for only two images and 1,024 further tokens
     web:

@@ -14,10 +14,9 @@
 # images and your machine or cluster: on a CPU, it chooses 64 pixels and a training of minutes, and with GPUs, it uses
 # all of them. `--fit off` skips it. See docs/reference/fit.md.
 
-format: 3        # selects the defaults; keep this line in a copy, so that later releases use the same ones
+format: 3
 name: folder
 seed: 0
-inference: {reduced_decoding: true}   # decodes large JPEGs at a reduced size
 
 sources:
   t2i:
@@ -33,7 +32,6 @@ sources:
   subject: t2i          # searches each folder of the t2i images for pairs that show the same subject
 
 curation:
-  check_texts: true     # cleans texts, and rejects refusals and error messages; see docs/reference/text-checks.md
   t2i:
     filters:
       max_bytes: 50_000_000      # both limits are checked before decoding,
@@ -47,7 +45,6 @@ curation:
     duplicates:
       max_distance: 10
       max_colour_difference: 24
-    altered_copies: across_drops # also rejects mirrored, cropped and framed copies; null keeps them
     # Semantic deduplication and aesthetic filtering, with published models:
     # embedding:
     #   encoder: {kind: transformers, model: google/siglip-base-patch16-224}   # also used for subject pairs
@@ -81,10 +78,7 @@ curation:
   subject:
     filters: {min_side: 64, max_border: 0.6}
     min_similarity: auto       # the encoder's own threshold
-  video:                       # the defaults are meant for millions of web videos; these looser settings keep your own
-    crop_bars: true            # crops off letterboxes and pillarboxes
-    filters: {max_looks_rank: 1, max_clarity_rank: 1}   # the defaults, 0.3 and 0.5, keep only the most aesthetic and sharpest
-    classes: {}                # off; the default would reject half of the clips with people
+  video:                       # ignores the scores that a source such as Koala-36M gives its clips
     source_scores: {min_aesthetic: null, min_clarity: null, min_motion: null}
   # thinking: {share: 0.1}     # reasoning before the image, for this fraction of the images; needs a VLM
 

@@ -31,7 +31,7 @@ seed: 0
 
 include:
   unified-scratch: [
-    inference, curation, vlm, reinforcement.rewards, tokenizer_evaluation, family_evaluation, metrics,
+    curation, vlm, reinforcement.rewards, tokenizer_evaluation, family_evaluation, metrics,
     fit.source_defaults, fit.rules.remote_gpus, fit.rules.shortlist, fit.rules.bf16, fit.rules.dis,
   ]
 

@@ -20,7 +20,6 @@
 format: 3
 name: one-gpu
 seed: 0
-inference: {reduced_decoding: true}   # decodes large JPEGs at a reduced size
 device: cuda
 
 sources:
@@ -30,7 +29,6 @@ sources:
     shard_records: 512
 
 curation:
-  check_texts: true     # cleans texts, and rejects refusals and error messages; see docs/reference/text-checks.md
   t2i:
     filters: {min_side: 128}
 

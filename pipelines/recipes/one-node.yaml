@@ -19,7 +19,6 @@
 format: 3
 name: one-node
 seed: 0
-inference: {reduced_decoding: true}   # decodes large JPEGs at a reduced size
 device: cuda
 
 sources:
@@ -28,12 +27,12 @@ sources:
     uri: ./tars
 
 curation:
-  check_texts: true     # cleans texts, and rejects refusals and error messages; see docs/reference/text-checks.md
   t2i:
     filters: {min_side: 256}
+    altered_copies: within_drops   # the default, across_drops, searches one drop at a time
     scores:             # safety filters; see docs/reference/safety.md
       unsafe: {target: "builtin:unsafe", gpus: 0.25}
-      watermark: {target: "builtin:watermark", max: 0.94, gpus: 0.25}
+      watermark: {target: "builtin:watermark", gpus: 0.25}
       unlicensed: {target: "builtin:licence"}   # rejects nothing; records each licence, so that a stage can select by it
       # contaminated: {target: "builtin:benchmarks"}   # with `benchmarks`: docs/reference/safety.md#decontamination
       # foreign: {target: "builtin:language", options: {allow: [en]}}

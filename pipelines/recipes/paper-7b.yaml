@@ -13,7 +13,6 @@
 format: 3
 name: paper-7b
 seed: 0
-inference: {reduced_decoding: true}   # decodes large JPEGs at a reduced size
 launcher: ray_jobs
 ray_address: http://127.0.0.1:8265
 device: cuda
@@ -62,12 +61,11 @@ expected:
   text: {count: 8e8, kilobytes: 4, megapixels: 0, text_tokens: 900}
 
 curation:
-  check_texts: true     # cleans texts, and rejects refusals and error messages; see docs/reference/text-checks.md
-  redact: {}                          # ours: e-mail addresses and phone numbers are removed from all texts
+  redact: {}                          # ours: phone numbers are removed from all texts, as well as e-mail addresses
   understanding:                      # ours: the default fractions of rewritten captions and knowledge questions, and OCR
     scores: &safety                   # ours: docs/reference/safety.md
       unsafe: {target: "builtin:unsafe", gpus: 0.25}
-      watermark: {target: "builtin:watermark", max: 0.94, gpus: 0.25}
+      watermark: {target: "builtin:watermark", gpus: 0.25}
       # blocked: {target: "builtin:hashes", options: {path: FILE}}
       # contaminated: {target: "builtin:benchmarks"}   # with `benchmarks`, also for text: docs/reference/safety.md#decontamination
       # foreign: {target: "builtin:language", options: {allow: [en, zh]}}
@@ -79,7 +77,12 @@ curation:
     scores: *safety
     min_similarity: auto              # ours: SigLIP 2 proposes the pairs. The thresholds were measured for SigLIP only
     max_similarity: auto
-  video:                              # 5.4; the limits on Koala's scores and the two halved classes are the defaults
+  video:                              # 5.4; the limits on Koala's scores are the defaults
+    filters: {max_looks_rank: 0.3, max_clarity_rank: 0.5}   # ours, for clips without those scores
+    classes:                          # half of these clips are kept
+      person: {words: [person, people, man, men, woman, women, boy, boys, girl, girls, child, children]}
+      television news broadcast: {words: [news, newscast, newsroom, newsreader, anchorman, anchorwoman, news anchor]}
+    crop_bars: false
     scores: *safety                   # ours: long clips are split, not discarded; captions decide the classes, not SigLIP
     flow: {kind: raft, model: large}  # the size is ours
     motion: {mode: paper}             # the thresholds are ours; docs/reference/videos.md#stages compares this rule with our own

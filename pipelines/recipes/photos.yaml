@@ -11,16 +11,13 @@
 format: 3
 name: photos
 seed: 0
-inference: {reduced_decoding: true}   # decodes large JPEGs at a reduced size
 
 sources:
   t2i: {kind: folder, uri: ./pictures, shard_records: 64, drop_shards: 256}
 
 curation:
-  check_texts: true     # cleans texts, and rejects refusals and error messages; see docs/reference/text-checks.md
   t2i:
     filters: {min_side: 64, max_border: 1, max_frame: 1}   # a clear sky is no border
-    altered_copies: across_drops   # rejects mirrored, cropped and framed copies; null keeps them
     captions:
       fallback: "{folder} photo"   # roses/1.jpg without a caption gets "roses photo"
     main_subject: {}   # crop each photo to its subject; null keeps it whole

@@ -9,15 +9,12 @@
 format: 3
 name: unified
 seed: 0
-inference: {reduced_decoding: true}   # decodes large JPEGs at a reduced size
 
 sources: {}
 
 curation:
-  check_texts: true     # cleans texts, and rejects refusals and error messages; see docs/reference/text-checks.md
   t2i:
     filters: {min_side: 64, max_border: 1, max_frame: 1}   # a clear sky is no border
-    altered_copies: across_drops
     captions:
       fallback: "{folder} photo"   # for the images that the VLM leaves out
     main_subject: {}   # crop each photo to its subject; null keeps it whole
@@ -33,9 +30,6 @@ curation:
     judge: source      # the folders say which images show one subject; a small VLM would only lose pairs
   video:
     flow: {kind: raft}
-    crop_bars: true
-    filters: {max_looks_rank: 1, max_clarity_rank: 1}   # the defaults keep only the best of a web crawl
-    classes: {}
     max_frames: 3
   web:
     documents: {max_images: 3, max_text_bytes: 800}   # what fits into a pack of 2,048 tokens

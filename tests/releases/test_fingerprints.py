@@ -16,14 +16,17 @@ from tests.shipped_recipes import list_required_settings
 from nextscale.assets.graph import job_assets
 from nextscale.assets.partitions import partition_keys
 from nextscale.infra.config.section import Section
+from nextscale.infra.config.yaml_model import load_yaml_model
 from nextscale.infra.outputs.manifest import fingerprint
-from nextscale.jobs.common.fingerprints.baseline import FINGERPRINTED
+from nextscale.jobs.common.fingerprints.baseline import FINGERPRINTED, KeptDefaults
 from nextscale.jobs.common.fingerprints.places import as_compared
-from nextscale.jobs.common.recipe import read_recipe
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.recipe.includes import parse_with_includes
 from nextscale.jobs.pack.settings import Packing
 from nextscale.pipelines.migrate.first_release import BEFORE_IT, LATER_STAGE
 from nextscale.pipelines.migrate.first_settings import settings_of, version_of
-from nextscale.pipelines.project import load_recipe
+from nextscale.pipelines.migrate.recipe_formats import convert_recipe
+from nextscale.pipelines.migrate.stored_recipes import _LAST_DEFAULTS
 
 HERE = Path(__file__).parent
 RECORDED = {release: json.loads(record(release).read_text()) for release in RELEASES}
@@ -34,7 +37,7 @@ def changed(recipe, recorded):
     """The assets whose recorded fingerprints no version of their job gives."""
     found = {key: [one] for key, one in of_sources(recipe).items()}
     for asset in job_assets(recipe):
-        versions = [replace(asset, version=one) for one in (asset.version, *asset.earlier_versions)]
+        versions = [replace(asset, version=str(one)) for one in range(int(asset.version), 0, -1)]
         found[asset.key] = (of_asset(one, recipe) for one in versions)
     return [key for key, value in recorded.items() if value not in found.get(key, ())]
 
@@ -43,10 +46,25 @@ def load_released(folder, release, name, *settings):
     with tarfile.open(HERE / f"shipped-{release}.tar.xz") as archive:
         for member in archive:  # A recipe may choose between others.
             (folder / member.name).write_bytes(archive.extractfile(member).read())
-    path = str(folder / f"{name}.yaml")
+    choice = (yaml.safe_load((folder / f"{name}.yaml").read_text()).get("fit") or {}).get("choose")
+    path = str(folder / f"{choice['scratch'] if choice else name}.yaml")
     if release < "0.5.0":
-        return load_recipe(path, ["format=2", *settings])
-    return read_recipe(path, [*list_required_settings(name), *settings])
+        return load_as_then(path, ["format=2", *settings])
+    return load_as_then(path, [*list_required_settings(name), *settings])
+
+
+def load_as_then(path, settings):
+    """Load a recipe with the defaults that a home of release 0.8.0 or earlier keeps."""
+
+    def convert(values):
+        values, of_format = convert_recipe(values)
+        return values, KeptDefaults(_LAST_DEFAULTS, of_format).context
+
+    def parse(text, path):
+        released = {one.stem: one.read_text() for one in Path(path).parent.glob("*.yaml")}
+        return parse_with_includes(text, path, released)
+
+    return load_yaml_model(Recipe, path, settings, parse=parse, convert=convert)
 
 
 @pytest.mark.parametrize(("release", "name"), [(one, name) for one in RECORDED for name in RECORDED[one]])
@@ -83,7 +101,7 @@ def test_a_fingerprint_depends_on_the_name_of_a_settings_class_and_not_on_its_mo
 def test_the_fingerprints_of_the_first_release_follow_from_its_stored_recipe(name):
     file = HERE / "recipes-0.1.0" / f"{name}.yaml"
     values, found = yaml.safe_load(file.read_text()), {}
-    for key, asset in ((one.key, one) for one in job_assets(load_recipe(str(file), ["format=1"]))):
+    for key, asset in ((one.key, one) for one in job_assets(load_as_then(str(file), ["format=1"]))):
         inputs = {BEFORE_IT if one == LATER_STAGE else one: ["input"] for one in asset.inputs}
         inputs = asset.omit_added(inputs, "0")
         if key != LATER_STAGE:

@@ -20,6 +20,7 @@ from nextscale.infra.config.section import is_none
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.formats import require_json_format
+from nextscale.jobs.common.fingerprints.baseline import Defaults
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.fit_section import RecipeChoice
 from nextscale.jobs.common.recipe.merge import Setting, drop_replaced
@@ -38,6 +39,8 @@ class RecipeFile(BaseModel, frozen=True, extra="forbid"):
     """The values in which the home's recipe has differed from this text since before an upgrade."""
     included: dict[str, str] = Field(default={}, exclude_if=not_)
     """The text of each shipped recipe that this recipe includes, by name."""
+    defaults: Defaults = Field(default={}, exclude_if=not_)
+    """The defaults of a shipped recipe's release, which apply in place of the home's earlier defaults."""
 
     @property
     def is_frozen(self) -> bool:

@@ -117,11 +117,12 @@ class Curation(Section):
     thinking: ThinkingCuration | None = None
     """Chain-of-thought data, from curated images and `sources.thinking`; null: none. The
     default is `{}` if that source is set."""
-    check_texts: bool = False
+    check_texts: bool = True
     """Whether to clean captions, instructions and answers, and to reject refusals, error messages and other
-    faults (docs/reference/text-checks.md). The shipped recipes for your data turn it on."""
-    redact: Redaction | None = None
-    """Redacts e-mail addresses and phone numbers (PII) in all families' documents; null: no redaction."""
+    faults (docs/reference/text-checks.md)."""
+    redact: Redaction | None = Redaction(phone=None)
+    """Redacts personal data in all families' documents. The default replaces e-mail addresses, `{}` also
+    phone numbers, and null nothing."""
     blur_faces: FaceBlur | None = None
     """Blurs the faces in all families' documents; null leaves them."""
 

@@ -16,6 +16,7 @@ from pydantic import BaseModel
 
 from nextscale.infra.config.safe_yaml import copy_values
 from nextscale.infra.config.yaml_model import _parse_override_value, _set, _split
+from nextscale.jobs.common.fingerprints.baseline import KeptDefaults
 from nextscale.jobs.common.recipe.defaults import find_default
 
 LayerName = Literal["default", "file", "base model", "fit", "user", "derived"]
@@ -28,6 +29,9 @@ _parse_once = lru_cache(maxsize=1024)(_parse_override_value)  # A command merges
 
 _REPLACED_BY = {"model.pretrained": ("model.preset", "model.sizes")}
 """The keys that lose their earlier values when another key is set, because the two exclude each other."""
+
+_REDACTION = "curation.redact"
+"""The section whose default a setting does not keep: whoever sets its `regions` means phone numbers too."""
 
 
 class Setting(BaseModel, frozen=True, extra="forbid"):
@@ -81,7 +85,9 @@ class Merged:
     origins: dict[str, Origin]
 
 
-def merge(written: Values, layers: Iterable[Layer], keeps_defaults: bool) -> Merged:
+def merge(
+    written: Values, layers: Iterable[Layer], keeps_defaults: bool, kept: KeptDefaults | None = None
+) -> Merged:
     """Apply layers of settings to the values of a recipe's file. No argument is modified.
 
     A setting replaces the value or the whole section at its key. If the user sets a key in a section that the
@@ -90,6 +96,7 @@ def merge(written: Values, layers: Iterable[Layer], keeps_defaults: bool) -> Mer
     Args:
         keeps_defaults: whether setting one entry of a default mapping, such as `mixture.edit`, keeps the
             other entries.
+        kept: the defaults that apply in place of the code's.
     """
     values, in_file = copy_values(written), Origin(Layer("file", ()))
     origins = {key: in_file for key, _ in flatten(written)}
@@ -110,7 +117,8 @@ def merge(written: Values, layers: Iterable[Layer], keeps_defaults: bool) -> Mer
                 elif (
                     now is ...
                     and keeps_defaults
-                    and isinstance(default := find_default(values, section), dict)
+                    and section != _REDACTION
+                    and isinstance(default := find_default(values, section, kept), dict)
                 ):
                     replace(section, default, Origin(Layer("default", ())))
             replace(setting.key, setting.value, Origin(layer, setting))

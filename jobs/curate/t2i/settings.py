@@ -99,7 +99,7 @@ class T2ICuration(Section):
     scores: Annotated[Scores, scores_of("t2i")] = Field(default={})
     """Further named scores to store and filter by, built in or plug-ins (docs/reference/extending.md)."""
     duplicates: Duplicates = Duplicates()
-    altered_copies: Literal["within_drops", "across_drops"] | None = None
+    altered_copies: Literal["within_drops", "across_drops"] | None = "across_drops"
     """Where to search for mirrored, cropped and framed copies, which takes a few milliseconds per image.
     `within_drops`: in each drop. `across_drops`: also among the latest 65,536 images of earlier drops. Null:
     such copies are kept.

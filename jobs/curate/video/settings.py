@@ -67,9 +67,9 @@ class VideoFilters(Section):
     """Minimum duration of a clip, in seconds."""
     min_side: int = Field(default=64, ge=1)
     """Minimum length of a frame's shorter side, in pixels."""
-    max_looks_rank: float = Field(default=0.3, ge=0, le=1)
+    max_looks_rank: float = Field(default=1.0, ge=0, le=1)
     """The fraction of the remaining clips to keep, best aesthetic score first. Very small drops keep more."""
-    max_clarity_rank: float = Field(default=0.5, ge=0, le=1)
+    max_clarity_rank: float = Field(default=1.0, ge=0, le=1)
     """The fraction of clips to keep, sharpest first, among the clips that pass `max_looks_rank`."""
 
 
@@ -103,11 +103,6 @@ class VideoClass(Section):
     """The keywords of the class. A clip belongs to the class if its caption contains any of them."""
     keep: float = Field(default=0.5, gt=0, le=1)
     """The fraction of the class's clips to keep."""
-
-
-_PERSON = "person people man men woman women boy boys girl girls child children"
-_NEWS = ["news", "newscast", "newsroom", "newsreader", "anchorman", "anchorwoman", "news anchor"]
-CLASSES = {"person": VideoClass(words=_PERSON.split()), "television news broadcast": VideoClass(words=_NEWS)}
 
 
 class ResidualMotion(Section):
@@ -151,7 +146,7 @@ class VideoCuration(Section):
     """Further named scores to store and filter by, built in or plug-ins (docs/reference/extending.md)."""
     duplicates: Duplicates = Duplicates()
     """The thresholds for finding duplicates among clips of different videos."""
-    classes: dict[str, VideoClass] = CLASSES
+    classes: dict[str, VideoClass] = Field(default={})
     """The over-represented classes of clips to downsample, by name. A clip that matches several classes
     counts in the class with the smallest `keep`.
     """
@@ -162,7 +157,7 @@ class VideoCuration(Section):
     frame_filters: _FrameFilters = FrameFilters()
     max_frames: int = Field(default=5, ge=2)
     """Maximum number of frames per document. `levels.<name>.max_frames` can lower it for a level."""
-    crop_bars: bool = False
+    crop_bars: bool = True
     """Whether black bars (letterboxes, pillarboxes) are cropped off before measuring and writing."""
     max_asked: int | None = Field(default=None, ge=0)
     """The maximum number of clips per drop that the model in the section `vlm` describes; null: no limit.

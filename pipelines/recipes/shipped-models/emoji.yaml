@@ -14,8 +14,13 @@ seed: 0
 sources:
   t2i: {kind: parquet, uri: ./emoji-data/images}
 
+inference: {reduced_decoding: null}
+
 curation:
+  check_texts: false    # the published results were measured without the settings that are off here
+  redact: null
   t2i:
+    altered_copies: null
     filters:            # the images are generated, and mostly background on purpose
       min_entropy: 0
       min_sharpness: 0

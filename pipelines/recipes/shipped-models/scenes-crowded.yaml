@@ -30,8 +30,14 @@ sources:
 expected:
   understanding: {count: 10000}
 
+include: {paper-7b: [curation.video.classes]}
+inference: {reduced_decoding: null}
+
 curation:
+  check_texts: false    # the published results were measured without the settings that are off here
+  redact: null
   t2i:
+    altered_copies: null
     filters:
       min_side: 64
       min_entropy: 0.27
@@ -49,9 +55,7 @@ curation:
   edit:
     met: 0              # keeps all edits: the source already has the tasks in the right proportions
   video:
-    filters:
-      max_looks_rank: 1
-      max_clarity_rank: 1
+    crop_bars: false
   thinking:
     share: 0.05
 

@@ -13,8 +13,13 @@ seed: 0
 sources:
   t2i: {kind: scenes, count: 4000, size: 128, hold_out: true, seed: 40}   # twice the size of the level
 
+inference: {reduced_decoding: null}
+
 curation:
+  check_texts: false    # the published results were measured without the settings that are off here
+  redact: null
   t2i:
+    altered_copies: null
     filters: {min_side: 64, min_entropy: 0.2, min_sharpness: 2, max_border: 0.94, max_frame: 1}
     duplicates: {max_distance: 2, max_colour_difference: 4}
 

@@ -19,8 +19,14 @@ sources:
     tasks: {add: 5, recolour: 5, move: 5, remove: 3, replace: 1, background: 1}
   video: {kind: scene_videos, count: 700, hold_out: true, seed: 33, only: object}
 
+include: {paper-7b: [curation.video.classes]}
+inference: {reduced_decoding: null}
+
 curation:
+  check_texts: false    # the published results were measured without the settings that are off here
+  redact: null
   t2i:
+    altered_copies: null
     filters:
       min_side: 64
       min_entropy: 0.27
@@ -38,9 +44,7 @@ curation:
   edit:
     met: 0              # keeps all edits: the source already has the tasks in the right proportions
   video:
-    filters:
-      max_looks_rank: 1
-      max_clarity_rank: 1
+    crop_bars: false
   thinking:
     share: 0.04
 

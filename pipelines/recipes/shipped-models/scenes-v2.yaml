@@ -34,8 +34,14 @@ sources:
 expected:
   understanding: {count: 4000}
 
+include: {paper-7b: [curation.video.classes]}
+inference: {reduced_decoding: null}
+
 curation:
+  check_texts: false    # the published results were measured without the settings that are off here
+  redact: null
   t2i:
+    altered_copies: null
     filters: &filters   # keeps the small and faint shapes too, because the tests have them
       min_side: 64
       min_entropy: 0
@@ -57,7 +63,7 @@ curation:
     max_similarity: 1
     pairs_per_picture: 4
   video:
-    filters: {max_looks_rank: 1, max_clarity_rank: 1}
+    crop_bars: false
     duplicates: *duplicates
     motion: {min_change: 0.001}
   text:

@@ -28,8 +28,14 @@ sources:
     hold_out: true
     seed: 3
 
+include: {paper-7b: [curation.video.classes]}
+inference: {reduced_decoding: null}
+
 curation:
+  check_texts: false    # the published results were measured without the settings that are off here
+  redact: null
   t2i:
+    altered_copies: null
     filters: &filters
       min_side: 64
       min_entropy: 0.27
@@ -47,9 +53,7 @@ curation:
   edit:
     filters: {}
   video:
-    filters:
-      max_looks_rank: 1
-      max_clarity_rank: 1
+    crop_bars: false
   thinking:
     share: 0.2
 

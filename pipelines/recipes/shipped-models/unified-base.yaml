@@ -15,8 +15,13 @@ sources:
   subject: {kind: folder, uri: ./data/subjects, shard_records: 64, drop_shards: 512, one_subject_per_folder: true}
   video: {kind: folder, uri: ./data/videos, shard_records: 32, drop_shards: 512}
 
+inference: {reduced_decoding: null}
+
 curation:              # the images have been chosen and cropped, so few filters apply
+  check_texts: false    # the published results were measured without the settings that are off here
+  redact: null
   t2i:
+    altered_copies: null
     filters: &filters {min_side: 64, min_sharpness: 0, max_border: 1, max_frame: 1}
   understanding: {inverted: 1, rewritten: 0, knowledge: 0, text_rich: null}
   edit:
@@ -29,9 +34,8 @@ curation:              # the images have been chosen and cropped, so few filters
     encoder: {kind: transformers, model: facebook/dinov2-small}
     max_similarity: 1  # the subject's pixels are the same in both images
   video:
-    filters: {max_looks_rank: 1, max_clarity_rank: 1}
+    crop_bars: false
     frame_filters: {max_border: 1, max_frame: 1}
-    classes: {}
     max_frames: 2
 
 tokens:

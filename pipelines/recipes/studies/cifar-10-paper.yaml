@@ -15,8 +15,13 @@ seed: 0
 sources:
   t2i: {kind: parquet, uri: ./cifar-10}
 
+inference: {reduced_decoding: null}
+
 curation:
+  check_texts: false    # the published results were measured without the settings that are off here
+  redact: null
   t2i:
+    altered_copies: null
     filters: {min_side: 32, min_sharpness: 0, max_border: 1, max_frame: 1}
 
 levels:

@@ -15,8 +15,13 @@ seed: 0
 sources:
   t2i: {kind: parquet, uri: ./fashion-mnist}
 
+inference: {reduced_decoding: null}
+
 curation:
+  check_texts: false    # the published results were measured without the settings that are off here
+  redact: null
   t2i:
+    altered_copies: null
     filters:
       min_side: 28
       min_entropy: 0.5  # a few images are nearly all black

@@ -23,6 +23,7 @@ from nextscale.infra.config.settings import resolve_home
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.notices import Notice, warn
+from nextscale.jobs.common.fingerprints.baseline import list_changed_defaults
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.includes import SHIPPED as SHIPPED
 from nextscale.jobs.common.recipe.includes import list_shipped_files as list_shipped_files
@@ -158,7 +159,7 @@ def _start_from_file(
         raise UserError("no such recipe", recipe, fix)
     name = next((f"name={one.value}" for one in reversed(given) if one.key == "name" and shipped), "")
     shipped = name if name in known.shipped else shipped
-    file = known.shipped.get(shipped) or read_recipe_file(path, known)
+    file = known.shipped.get(shipped) or (_read_installed(path) if shipped else read_recipe_file(path, known))
     started = Draft(
         home, Layers(file=file), stored=stored, known=known, home_file=read_home_file(home), is_named=True
     )
@@ -170,7 +171,12 @@ def _start_from_file(
 def _read_shipped(name: str) -> RecipeFile | None:
     """Return the installed file of a shipped recipe, or None if there is no recipe of that name."""
     path = list_shipped_files().get(name)
-    return read_recipe_file(str(path)) if path else None
+    return _read_installed(str(path)) if path else None
+
+
+def _read_installed(path: str) -> RecipeFile:
+    """Read a shipped recipe's file, together with the current defaults, on which its text relies."""
+    return read_recipe_file(path).model_copy(update={"defaults": list_changed_defaults()})
 
 
 def read_recipe_file(path: str, known: HomeLayers | None = None) -> RecipeFile:

@@ -140,7 +140,7 @@ class Draft:
     def defaults(self) -> KeptDefaults:
         """The defaults that the home or the recipe's format has in place of the code's."""
         of_format = convert_recipe(self.merged.values, self.home_file.recipe_format)[1]
-        return KeptDefaults(self.home_file.defaults, of_format)
+        return KeptDefaults(self.home_file.defaults, self.layers.file.defaults, of_format)
 
     def resolve(self, warns: bool = False) -> Recipe:
         """Validate the merged values, and return the recipe with absolute paths and no `fit` section.
@@ -176,7 +176,12 @@ class Draft:
 
     def _merge(self, automatic: Sequence[Layer], own: Sequence[Layer]) -> Merged:
         layers = [Layer("file", self.layers.file.kept), *automatic, *own]
-        return merge(self.written, layers, keeps_default_entries(self.written, self.home_file.recipe_format))
+        keeps_entries = keeps_default_entries(self.written, self.home_file.recipe_format)
+        return merge(self.written, layers, keeps_entries, self._home_defaults)
+
+    @cached_property
+    def _home_defaults(self) -> KeptDefaults:
+        return KeptDefaults(self.home_file.defaults, self.layers.file.defaults)
 
     def _list_user_layers(self) -> list[Layer]:
         """Return the user's earlier and new settings, without a `null` for a source that the fit replaces."""

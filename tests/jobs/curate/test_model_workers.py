@@ -152,7 +152,7 @@ def test_the_network_starts_before_the_unit_is_read_and_the_cache_still_serves(t
     shutil.rmtree(drop.model)
     assert embed() == first
     with pytest.raises(UserError):
-        embed(reduced_decoding=True)
+        embed(reduced_decoding=False)
 
 
 @pytest.mark.parametrize(
@@ -177,7 +177,7 @@ def test_only_a_large_jpeg_is_reduced_and_it_is_upright(tmp_path, size, kind, si
 @pytest.mark.parametrize("stage", [Drop.embed, Drop.locate])
 def test_reduced_decoding_changes_a_large_photo_slightly_and_keeps_its_coordinates(tmp_path, stage):
     drop = Drop(tmp_path, [photo(0).resize((1801, 1200)), photo(1)])
-    (full, small), (reduced, same) = stage(drop), stage(drop, reduced_decoding=True)
+    (full, small), (reduced, same) = stage(drop, reduced_decoding=False), stage(drop)
     assert small == same
     one_D, other_D = (np.frombuffer(row["embedding"], "<f2") for row in (full, reduced))
     assert 0 < np.abs(one_D - other_D).max() < 0.02

@@ -33,7 +33,9 @@ def publish(folder: Path, files: Callable[[Output], list[FileEntry]]) -> Publish
     manifest = Manifest(
         asset="video/x", partition=None, fingerprint="", files=tuple(files(output)), counts=Counts()
     )
-    return Published(str(folder), output.commit(manifest), {}, VideoCuration())
+    return Published(
+        str(folder), output.commit(manifest), {}, VideoCuration(classes={"person": {"words": ["man"]}})
+    )
 
 
 def holds(check: Check, folder: Path, rows: list[Row]) -> bool:
@@ -116,7 +118,7 @@ def test_a_changed_threshold_measures_nothing_again() -> None:
     for change, made in {
         "curation.video.source_scores.min_motion=1": {"video/scored"},
         "curation.video.filters.min_side=9": {"video/filtered"},
-        "curation.video.classes={}": {"video/filtered"},
+        "curation.video.classes={cats: {words: [cat]}}": {"video/filtered"},
         "curation.video.flow.kind=raft": {"video/tracked"},
         "curation.video.motion={mode: paper}": {"video/selected"},
         "curation.video.max_frames=3": {"video/selected"},

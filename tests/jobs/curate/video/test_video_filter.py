@@ -11,14 +11,17 @@ import pyarrow as pa
 import pytest
 from PIL import Image
 
+from nextscale.jobs.common.recipe import read_recipe
+from nextscale.jobs.common.recipe.includes import list_shipped_files
 from nextscale.jobs.curate.pictures.measures import measure
 from nextscale.jobs.curate.pictures.settings import Duplicates
 from nextscale.jobs.curate.video.filter import decide
 from nextscale.jobs.curate.video.score import SCHEMA, judge_source_scores
-from nextscale.jobs.curate.video.settings import CLASSES, SourceScores, VideoFilters, VideoFilterSettings
+from nextscale.jobs.curate.video.settings import SourceScores, VideoFilters, VideoFilterSettings
 from nextscale.jobs.ingest.sources import VideoRecord
 
-ALL = VideoFilters(max_looks_rank=1, max_clarity_rank=1)
+PAPER = read_recipe(str(list_shipped_files()["paper-7b"])).curation.video
+ALL = VideoFilters()
 
 
 @cache
@@ -41,7 +44,7 @@ def clips(count: int, **more: Any) -> list[dict[str, Any]]:
 def decided(
     rows: list[dict[str, Any]], filters: VideoFilters = ALL
 ) -> tuple[list[str | None], dict[str, Any]]:
-    settings = VideoFilterSettings(filters=filters, duplicates=Duplicates(), classes=CLASSES)
+    settings = VideoFilterSettings(filters=filters, duplicates=Duplicates(), classes=PAPER.classes)
     catalogue, quotas = decide(pa.Table.from_pylist(rows, schema=SCHEMA), settings, 0)
     return catalogue["reason"].to_pylist(), quotas
 
@@ -55,20 +58,20 @@ def test_the_best_clips_stay_and_small_drops_lose_fewer(count: int, kept: int) -
 @pytest.mark.parametrize("fault", [{"end": 1.0}, {"width": 8}])
 def test_rejected_clips_take_no_place(fault: dict[str, Any]) -> None:
     rows = clips(40)
-    alone, _ = decided(rows[:10], VideoFilters())
-    among_better, _ = decided([*rows[:10], *(row | fault for row in rows[10:])], VideoFilters())
+    alone, _ = decided(rows[:10], PAPER.filters)
+    among_better, _ = decided([*rows[:10], *(row | fault for row in rows[10:])], PAPER.filters)
     assert among_better[:10] == alone == ["plain"] * 4 + [None] * 6
 
 
 def test_plain_clips_take_no_place_among_the_sharp_ones() -> None:
     rows = [row | {"sharpness": -row["aesthetic"]} for row in clips(60)]
-    reasons, _ = decided(rows, VideoFilters(max_looks_rank=0.5))
+    reasons, _ = decided(rows, VideoFilters(max_looks_rank=0.5, max_clarity_rank=0.5))
     assert reasons == ["plain"] * 30 + [None] * 15 + ["unclear"] * 15
 
 
 def test_clips_that_their_source_rates_are_not_judged_again() -> None:
     reasons, _ = decided(
-        [*clips(30), *clips(1, source="a", rated=True, aesthetic=-1.0, sharpness=-1.0)], VideoFilters()
+        [*clips(30), *clips(1, source="a", rated=True, aesthetic=-1.0, sharpness=-1.0)], PAPER.filters
     )
     assert reasons[-1] is None
 
