@@ -161,7 +161,7 @@ def overlap_of_texts(
     planted = [f"{paragraphs[0]}\n{prompt.upper()}!" for prompt in prompts]
     groups = {"captions": captions, "paragraphs": paragraphs, "planted": planted}
     return {"prompts": len(prompts)} | {
-        f"{name}_rejected": sum(index.best(one)[0] > Overlap.limits().max for one in texts)
+        f"{name}_rejected": sum(index.best(one)[0] > (Overlap.limits().max or 0) for one in texts)
         for name, texts in groups.items()
     }
 

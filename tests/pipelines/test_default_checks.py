@@ -90,7 +90,7 @@ def test_every_family_counts_its_redacted_addresses(ray_session, tmp_path, capfd
 
 def test_phone_numbers_are_redacted_only_on_request():
     assert draft("home", "own.yaml").recipe.curation.redact.phone is None
-    assert draft("home", "own.yaml", ["curation.redact.regions=[DE]"]).recipe.curation.redact.phone
+    assert draft("home", "own.yaml", ["curation.redact={}"]).recipe.curation.redact.phone
 
 
 def test_a_users_videos_are_not_thinned_out():

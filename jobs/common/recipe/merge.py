@@ -30,9 +30,6 @@ _parse_once = lru_cache(maxsize=1024)(_parse_override_value)  # A command merges
 _REPLACED_BY = {"model.pretrained": ("model.preset", "model.sizes")}
 """The keys that lose their earlier values when another key is set, because the two exclude each other."""
 
-_REDACTION = "curation.redact"
-"""The section whose default a setting does not keep: whoever sets its `regions` means phone numbers too."""
-
 
 class Setting(BaseModel, frozen=True, extra="forbid"):
     """A value for a dotted key, as the text that `--set` takes, and a description of where it came from."""
@@ -117,7 +114,6 @@ def merge(
                 elif (
                     now is ...
                     and keeps_defaults
-                    and section != _REDACTION
                     and isinstance(default := find_default(values, section, kept), dict)
                 ):
                     replace(section, default, Origin(Layer("default", ())))
