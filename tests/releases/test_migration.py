@@ -165,7 +165,7 @@ def test_a_damaged_file_is_named_and_the_home_is_left_as_it_was(open_project, re
 @pytest.mark.parametrize(
     ("path", "text"),
     [
-        ("home.json", '{"format": 3, "unknown": 1}'),
+        ("home.json", '{"format": 4, "unknown": 1}'),
         ("recipes/current.yaml", "format: 4\n"),
         ("recipes/current.yaml", "# Stored by nextscale 9.0.0\nformat: 3\nz_loss: 0.0\n"),
     ],
