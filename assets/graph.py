@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import reduce
 from importlib import import_module
 
 from pydantic import BaseModel
@@ -58,6 +59,7 @@ def job_assets(recipe: Recipe) -> list[JobAsset]:
         curated = [_add_correction(asset, recipe, Blurring, _FACE_CORRECTION) for asset in curated]
     if redaction and redaction.phone:
         curated = [_add_correction(asset, recipe, Redacting, PHONE_CORRECTION) for asset in curated]
+    curated = [reduce(_raise_version, asset.latest_fixes, asset) for asset in curated]
     curated = decontamination.with_indexes(recipe, curated)
     curated += replay.assets(recipe)
     final = corrections.select_final(curated)
@@ -116,8 +118,10 @@ def _add_correction(asset: JobAsset, recipe: Recipe, kind: type[BaseModel], note
 
     Any other asset is returned unchanged.
     """
-    if not isinstance(asset.settings(recipe, None), kind):
-        return asset
+    return _raise_version(asset, note) if isinstance(asset.settings(recipe, None), kind) else asset
+
+
+def _raise_version(asset: JobAsset, note: str) -> JobAsset:
     version = str(int(asset.version) + 1)
     corrections = {**asset.corrections, version: note}
     return replace(asset, version=version, corrections=corrections)

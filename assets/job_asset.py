@@ -120,6 +120,11 @@ class JobAsset:
 
     It is shown to users who have outputs of an earlier version.
     """
+    latest_fixes: tuple[str, ...] = ()
+    """Further `corrections` of a curation stage, in order, each of which raises its version by one.
+
+    Face blurring and redaction have raised the versions of some recipes. These fixes come after theirs.
+    """
     added: Mapping[str, tuple[str, ...]] = field(default_factory=dict)
     """The inputs and settings that each job version has added, which earlier fingerprints do not cover."""
     is_import: bool = False
@@ -161,7 +166,8 @@ class JobAsset:
 
     def omit_added(self, values: dict[str, T], version: str) -> dict[str, T]:
         """Return settings or input hashes without those that were added after a version of the job."""
-        later = {name for since, names in self.added.items() if int(since) > int(version) for name in names}
+        number = int(version) if version.isdecimal() else 0
+        later = {name for since, names in self.added.items() if int(since) > number for name in names}
         return {name: value for name, value in values.items() if name not in later}
 
     def get_code_revision(self, recipe: Recipe) -> str:

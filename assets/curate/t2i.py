@@ -271,7 +271,7 @@ def _document_assets(recipe: Recipe, source: Source, captions: Captions | None) 
     if has_folder_captions or (crops and captioner):
         fields |= add_correction(fields, source, "6", f"{_CLASS_CORRECTION}, and a model captions the crop")
     if has_folder_captions:
-        fields |= add_correction(fields, source, "7", "captions skip folders such as 100APPLE and dates")
+        fields["latest_fixes"] = ("captions skip folders such as 100APPLE and dates",)
     folder_checks = (FOLDER_CAPTIONS,) if has_folder_captions else ()
     split_checks = () if isinstance(source, Drawn) else (HELD_OUT_CAPTIONS,)
     described = [per_record_asset(CAPTIONER, "t2i/scored", plugin, source, max_bytes)] if plugin else []

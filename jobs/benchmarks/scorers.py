@@ -334,7 +334,7 @@ class _OfficialRequest(Request[Answer]):
 
 
 async def _ask_judge(settings: Judge, queries: Sequence[Query], keep: Keep) -> None:
-    client, left = Client(settings, read_key(settings.api_key, "benchmarks")), iter(queries)
+    client, left = Client(settings, read_key(settings, "benchmarks")), iter(queries)
     share = max(settings.max_malformed, 1 - settings.min_answered)
     watch = AnswerMonitor(settings.model_copy(update={"max_malformed": share}), "scorer")
 

@@ -33,7 +33,7 @@ from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.defaults import find_section
 from nextscale.jobs.common.recipe.includes import parse_with_includes
 from nextscale.jobs.common.recipe.merge import Layer, Values, get_value, is_same_value, make_settings, merge
-from nextscale.jobs.curate.scores.builtin_settings import Hashes, Limits, builtin_of
+from nextscale.jobs.curate.scores.builtin_settings import Limits, builtin_of
 from nextscale.jobs.curate.scores.settings import Score
 
 
@@ -54,11 +54,12 @@ class UnsafeDefault:
 
 UNSAFE_DEFAULTS: Sequence[UnsafeDefault] = (
     UnsafeDefault(3, "WatermarkLimits", "max", 0.94, "the watermark limit of 0.5 rejected most clean photos"),
+    UnsafeDefault(3, "OpenAiEndpoint", "api_key", None, "OpenAI's key was sent to any server"),
 )
 
 _SHARED_LISTS_FORMAT = 3
-"""The first format of a home whose outputs are certain to apply every block list to every family."""
-_UNSHARED_LISTS = "a block list applied only to the family that set it"
+"""The first format of a home whose outputs apply block lists and safety scores to every family."""
+_UNSHARED_LISTS = "a block list or a safety score applied only to the family that set it"
 
 
 def replace_unsafe_defaults(home: str, file: HomeFile, home_format: int) -> HomeFile:
@@ -98,21 +99,17 @@ def _read_current(home: str) -> tuple[Recipe, Recipe] | None:
 
 
 def _pair_unshared_lists(home: str, recipe: Recipe) -> Iterator[tuple[str, str]]:
-    """Yield the hashes of each curation stage's settings without and with the other families' block lists."""
+    """Yield the hashes of each curation stage's settings without and with the other families' scores."""
     for family in recipe.sources.given():
         own = getattr(getattr(recipe.curation, family), "scores", {})
         if recipe._scores_of(family).keys() != own.keys():
             others = {
-                name: section.model_copy(update={"scores": _drop_block_lists(section.scores)})
+                name: section.model_copy(update={"scores": {}})
                 for name, section in recipe.curation
                 if name != family and hasattr(section, "scores")
             }
             alone = recipe.model_copy(update={"curation": recipe.curation.model_copy(update=others)})
             yield from _pair_settings(home, alone, recipe, f"{family}/")
-
-
-def _drop_block_lists(scores: dict[str, Score]) -> dict[str, Score]:
-    return {name: one for name, one in scores.items() if not isinstance(one._builtin, Hashes)}
 
 
 def _replace_in_recipes(home: str, unsafe: UnsafeDefault, old: Any) -> tuple[Recipe, Recipe] | None:

@@ -2,7 +2,7 @@
 # Fine-tune a nextscale model on a folder of images, each with its caption in a .txt file of the same name.
 #
 #     nextscale run --recipe finetune --set model.pretrained=flowers-v2 --set sources.t2i.uri=./mine
-#     nextscale generate "a caption like yours" -o out.png
+#     nextscale generate "a caption like yours"
 #
 # The image tokenizer, the levels, the dialogue format and the sampling settings come from the model.
 # See docs/reference/pretrained.md.

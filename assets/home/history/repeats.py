@@ -10,6 +10,7 @@ from nextscale.assets.home.history.origins import Origin, content_hash_at, find_
 from nextscale.assets.home.home_file import Replacement
 from nextscale.assets.home.locate import Place, describe
 from nextscale.assets.home.project import Project
+from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.selection import select
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
@@ -78,6 +79,8 @@ def _explain_upgrade(project: Project, then: Origin, now: Origin) -> str:
     pairs, seen = [(then, now)], set[tuple[str, str]]()
     while pairs:
         then, now = pairs.pop()
+        if now.asset in assets:
+            now = _omit_added(assets[now.asset], now, then.version)
         if then.settings != now.settings:
             replacement = find_replacement(project, then)
             if not replacement or replacement.settings != hash_compared_settings(now.asset, now.settings):
@@ -98,6 +101,12 @@ def _explain_upgrade(project: Project, then: Origin, now: Origin) -> str:
                 pairs.append((before, after))
         seen |= inputs
     return _describe_upgrade(reasons, faults, remade)
+
+
+def _omit_added(asset: JobAsset, origin: Origin, version: str) -> Origin:
+    """Return a provenance record without the inputs and settings that an earlier job version lacked."""
+    settings, inputs = asset.omit_added(origin.settings, version), asset.omit_added(origin.inputs, version)
+    return origin.model_copy(update={"settings": settings, "inputs": inputs})
 
 
 def _has_same_inputs(then: Origin, now: Origin) -> bool:

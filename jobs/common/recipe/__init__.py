@@ -60,7 +60,7 @@ from nextscale.jobs.curate.edit.settings import EditCuration
 from nextscale.jobs.curate.faces.settings import FaceBlur
 from nextscale.jobs.curate.redaction.settings import Redaction
 from nextscale.jobs.curate.scores.builtin_settings import Overlap
-from nextscale.jobs.curate.scores.settings import Score, add_block_lists
+from nextscale.jobs.curate.scores.settings import Score, add_shared_scores
 from nextscale.jobs.curate.subject.settings import SubjectCuration
 from nextscale.jobs.curate.t2i.settings import T2ICuration
 from nextscale.jobs.curate.text.settings import TextCuration
@@ -625,10 +625,12 @@ class Recipe(Section):
         return {name for names in parts for name in names} if all(parts) else set()
 
     def _scores_of(self, family: str) -> dict[str, Score]:
-        """Return the scores of a family's source by name: its own, and every family's block lists."""
+        """Return the scores of a family's source by name: its own, and those that all families share."""
         if family not in self.sources.given():
             return {}
-        return add_block_lists(family, {name: getattr(one, "scores", {}) for name, one in self.curation})
+        scores = {name: getattr(one, "scores", {}) for name, one in self.curation}
+        same_files = BASE_FAMILY if getattr(self.sources, family) == BASE_FAMILY else None
+        return add_shared_scores(family, scores, same_files)
 
     def _scored_in(self, family: str, score: str) -> list[str]:
         """Return the families whose curation computes a named score for the documents of `family`.

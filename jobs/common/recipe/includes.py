@@ -15,6 +15,7 @@ from pydantic import Field
 from nextscale.infra.config import yaml_model
 from nextscale.infra.config.safe_yaml import copy_values
 from nextscale.infra.errors import UserError
+from nextscale.jobs.common.fingerprints.baseline import BASELINE
 
 SHIPPED = Path(__file__).parents[3] / "pipelines" / "recipes"
 """The folder of the recipes that come with the package."""
@@ -59,13 +60,14 @@ def read_included(text: str, path: str, known: Mapping[str, str] | None = None) 
 def parse_with_includes(text: str, path: str, included: Mapping[str, str]) -> Values:
     """Parse a recipe's text, and replace its `include` by the included values.
 
-    The result may be cached, so callers must not modify it.
+    A key that the included recipe leaves at its default adds nothing. The result may be cached, so callers
+    must not modify it.
 
     Args:
         included: the result of `read_included`.
 
     Raises:
-        UserError: the text is not valid YAML, or an included recipe lacks a key.
+        UserError: the text is not valid YAML, or an included key is unknown.
     """
     written = yaml_model._parse(text, path)[1]
     if KEY not in written:
@@ -82,11 +84,12 @@ def parse_with_includes(text: str, path: str, included: Mapping[str, str]) -> Va
         for key in keys:
             value: Any = theirs
             for part in key.split("."):
-                if not isinstance(value, dict) or part not in value:
-                    fix = "Name only keys that its file sets"
-                    raise UserError(f"the recipe {name} does not set {key!r}", _locate(text, path), fix)
-                value = value[part]
-            yaml_model._set(values, key, copy_values(value))
+                value = value.get(part, ...) if isinstance(value, dict) else ...
+            if value is not ...:
+                yaml_model._set(values, key, copy_values(value))
+            elif not any(key.rpartition(".")[2] in fields for fields in BASELINE.values()):
+                fix = "Check its spelling"
+                raise UserError(f"the recipe {name} does not set {key!r}", _locate(text, path), fix)
     overridden: Values = _override(values, {key: one for key, one in written.items() if key != KEY})
     return overridden
 

@@ -392,8 +392,9 @@ def _raise_if_fatal(error: APIStatusError, settings: OpenAiEndpoint, detail: str
     """
     url = settings.base_url
     if error.status_code in (401, 403):
-        what = f"the key in ${settings.api_key}" if settings.api_key else "requests without a key"
-        raise UserError(f"the server does not accept {what} ({error.status_code})", url, "Set the right key")
+        what = f"the key in ${settings.api_key}" if settings.api_key else "the request"
+        fix = "Set the right key" if settings.api_key else "Set api_key to the variable that holds your key"
+        raise UserError(f"the server does not accept {what} ({error.status_code})", url, fix)
     if error.status_code in (404, 405):
         fix = "Correct vlm.model, or vlm.base_url, which usually ends in /v1"
         if shutdown := describe_shutdown(settings.model):

@@ -73,7 +73,7 @@ class ServerVlm:
         self._cache = cache
         self._watch = AnswerMonitor(settings)
         self._rejected: set[str] = set()
-        read_key(settings.api_key)  # A missing key is reported now, before any image is read.
+        read_key(settings)  # A missing key is reported now, before any image is read.
 
     def ask(self, questions: Iterable[Question[A]]) -> Iterator[Reply[A]]:
         """Yield a reply to each question, in order, with at most twice `concurrency` questions in memory.
@@ -83,7 +83,7 @@ class ServerVlm:
                 answers.
         """
         # The API key is not stored on this object, which may be sent to workers.
-        client = Client(self._settings, read_key(self._settings.api_key), self._rejected)
+        client = Client(self._settings, read_key(self._settings), self._rejected)
         waiting: deque[tuple[Question[A], Future[Reply[A]]]] = deque()
         history: Counter[str] = Counter()
 
@@ -121,8 +121,13 @@ class ServerVlm:
         return reply
 
 
-def read_key(variable: str | None, where: str = "vlm.api_key") -> str:
-    """Return the API key from the named environment variable, or a dummy key if `variable` is None."""
+def read_key(settings: OpenAiEndpoint, where: str = "vlm.api_key") -> str:
+    """Return an endpoint's API key from its environment variable, or a dummy key if it has no variable.
+
+    OpenAI's key is sent to another server only if the recipe names its variable.
+    """
+    is_openai = settings.base_url.startswith("https://api.openai.com/")
+    variable = settings.api_key or ("OPENAI_API_KEY" if is_openai else None)
     if variable is None:
         return "no-key-needed"  # The library requires a key, and a server without authentication ignores it.
     key = os.environ.get(variable, "").strip()

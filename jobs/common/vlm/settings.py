@@ -105,8 +105,10 @@ class OpenAiEndpoint(Asked):
     kind: Literal["openai"] = "openai"
     base_url: str
     """The API's base URL, such as `http://127.0.0.1:8000/v1`."""
-    api_key: str | None = "OPENAI_API_KEY"
-    """Name of the environment variable that holds the key; null if the server needs none."""
+    api_key: str | None = None
+    """Name of the environment variable that holds the key. Null: `OPENAI_API_KEY` for OpenAI's own API, and
+    no key for any other server.
+    """
     concurrency: int = Field(default=16, ge=1)
     """The maximum number of concurrent requests per worker."""
     requests_per_minute: int | None = Field(default=None, ge=1)

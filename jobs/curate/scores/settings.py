@@ -19,7 +19,15 @@ from pydantic import (
 from nextscale.infra.config.section import Section
 from nextscale.infra.families import SOURCE_SPECS, SPECS, TEXT_ONLY
 from nextscale.infra.plugins.settings import Plugin
-from nextscale.jobs.curate.scores.builtin_settings import Builtin, Hashes, Input, builtin_of
+from nextscale.jobs.curate.scores.builtin_settings import (
+    Builtin,
+    Hashes,
+    Input,
+    Licences,
+    Overlap,
+    _Classifier,
+    builtin_of,
+)
 from nextscale.jobs.ingest.sources.settings import Source
 
 CAPTIONER = "t2i/described"
@@ -132,6 +140,13 @@ class Score(PerRecord, Bounds):
     limits are rejected, with its name as the reason."""
 
     @property
+    def _purpose(self) -> tuple[str, str | None, set[str]]:
+        """The target, block list and forbidden labels, which together identify what the score rejects."""
+        options = self._builtin
+        path = options.path if isinstance(options, Hashes) else None
+        return self.target, path, set(getattr(options, "forbidden", ()))
+
+    @property
     def without_limits(self) -> PerRecord:
         """The score's plug-in settings without `min` and `max`, which do not affect the computed values."""
         return PerRecord.model_construct(**{name: getattr(self, name) for name in PerRecord.model_fields})
@@ -159,23 +174,31 @@ def scores_of(family: str) -> Any:
 Scores = dict[Annotated[str, Field(pattern="^[a-z][a-z0-9]*(_[a-z0-9]+)*$", max_length=40)], Score]
 
 
-def add_block_lists(family: str, scores: Mapping[str, Mapping[str, Score]]) -> dict[str, Score]:
-    """Return a family's own scores together with the block lists of the other families, by name.
+def add_shared_scores(
+    family: str, scores: Mapping[str, Mapping[str, Score]], same_files: str | None
+) -> dict[str, Score]:
+    """Return a family's own scores together with the other families' scores that rule content out, by name.
 
-    A block list is not added if the family has a score of the same list, or if its limits reject no listed
-    file. It is called `<name>_of_<other family>` if its own name is taken in the family.
+    These are block lists, the classifiers for unsafe content and watermarks, and the overlap with benchmarks.
+    A score is not added if the family has one with the same purpose, or if its limits reject nothing. It is
+    called `<name>_of_<other family>` if its own name is taken in the family.
 
     Args:
         family: the family whose records are scored.
         scores: the scores that the recipe sets, by family and name.
+        same_files: the family whose source `family` reads too, if any. Its allowed licences then also apply.
     """
     found = dict(scores.get(family, {}))
     for other, theirs in scores.items():
         for name, score in sorted(theirs.items()):
-            if not isinstance(options := score._builtin, Hashes) or score.max is None or score.max >= 1:
-                continue
-            own = (one._builtin for one in found.values())
-            if options.path not in (one.path for one in own if isinstance(one, Hashes)):
+            options = score._builtin
+            is_shared = (
+                isinstance(options, Hashes | Overlap)
+                or (isinstance(options, _Classifier) and family not in TEXT_ONLY)
+                or (isinstance(options, Licences) and options.allow is not None and other == same_files)
+            )
+            rejects = score.max is not None and score.max < 1
+            if is_shared and rejects and score._purpose not in (one._purpose for one in found.values()):
                 is_taken = name in found or name in SPECS[family].reserved_names.split()
                 found[f"{name}_of_{other}" if is_taken else name] = score
     return found

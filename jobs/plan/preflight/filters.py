@@ -12,8 +12,8 @@ from nextscale.infra.notices import Notice, warn
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.faces.detect import detector
 from nextscale.jobs.curate.faces.settings import Blurring
-from nextscale.jobs.curate.scores.builtin_settings import Hashes, Licences, Overlap, _Classifier
-from nextscale.jobs.curate.scores.settings import PerRecordSettings, Score, score_name
+from nextscale.jobs.curate.scores.builtin_settings import Hashes, Licences, _Classifier
+from nextscale.jobs.curate.scores.settings import PerRecordSettings, score_name
 from nextscale.jobs.ingest.fetch.block_list import BlockList
 from nextscale.jobs.ingest.sources.settings import FetchSettings, Mix, fetch_of
 
@@ -35,18 +35,12 @@ def filter_checks(
             from nextscale.jobs.curate.scores.blocked_hashes import hashes_in
 
             yield partial(BlockList, options.path, hashes_in)
-        if key.startswith("t2i/") and _keeps_images_out(options):
+        if key.startswith("t2i/") and isinstance(options, Licences) and options.allow is not None:
             yield partial(_warn_of_other_families, recipe, str(score_name(key)))
         if isinstance(settings, Blurring) and settings.blur_faces and runs_here:
             yield partial(detector, settings.blur_faces)
         if isinstance(settings, FetchSettings) and runs_here:
             yield from _domain_lists(settings)
-
-
-def _keeps_images_out(options: object) -> bool:
-    if isinstance(options, Licences):
-        return options.allow is not None
-    return isinstance(options, _Classifier | Overlap)
 
 
 def _domain_lists(settings: FetchSettings) -> Iterator[Callable[[], object]]:
@@ -59,22 +53,18 @@ def _domain_lists(settings: FetchSettings) -> Iterator[Callable[[], object]]:
 
 
 def _warn_of_other_families(recipe: Recipe, name: str) -> None:
-    """Warn if a filter on `t2i` images is missing from other families that have image sources.
+    """Warn if the licences that `t2i` allows are not checked for a family with an image source of its own.
 
-    Users easily assume that it covers all images, especially with `sources.subject: t2i`.
+    Such a source may state no licences, so the score is not applied to it unasked.
     """
-    wanted = _purpose(recipe.curation.t2i.scores[name])
-    sections = {one: getattr(recipe.curation, one) for one in recipe.sources.given() if one not in TEXT_ONLY}
+    wanted = recipe._scores_of("t2i")[name]._purpose
     lacking = [
         family
-        for family, section in sections.items()
-        if section and wanted not in map(_purpose, getattr(section, "scores", {}).values())
+        for family in recipe.sources.given()
+        if family not in TEXT_ONLY
+        and getattr(recipe.curation, family)
+        and wanted not in (one._purpose for one in recipe._scores_of(family).values())
     ]
     if lacking:
         what = f"curation.t2i.scores.{name} does not see the images of {', '.join(lacking)}"
         warn(Notice(f"{what}. Add it to curation.{lacking[0]}.scores, too"))
-
-
-def _purpose(score: Score) -> tuple[str, set[str]]:
-    """Return a score's target and forbidden labels, which together identify what it filters out."""
-    return score.target, set(getattr(score._builtin, "forbidden", ()))

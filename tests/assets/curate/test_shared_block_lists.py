@@ -71,3 +71,24 @@ def test_a_text_is_blocked_and_its_thresholds_page_has_no_slider_for_the_list(tm
         assert visitor.sources("/data/text/filtered", words="baker") == [blocked]
         assert "blocked.max" not in visitor.read("/thresholds/text/filtered")
         assert "blocked" in visitor.read("/thresholds/text/filtered/outcome")
+
+
+@pytest.mark.parametrize(
+    ("score", "families"),
+    [
+        ("target: 'builtin:unsafe'", {"t2i", "subject", "edit"}),
+        ("target: 'builtin:unsafe', max: null", {"t2i"}),
+        ("target: 'builtin:benchmarks'", {"t2i", "subject", "edit", "text"}),
+        ("target: 'builtin:licence', options: {allow: [cc0]}", {"t2i", "subject"}),
+        ("target: 'builtin:language', options: {allow: [en]}", {"t2i"}),
+    ],
+)
+def test_other_scores_that_rule_content_out_are_shared_too(tmp_path, score, families):
+    settings = [f"sources.{one}={{target: '{tmp_path}/mine.py:records'}}" for one in ("t2i", "edit", "text")]
+    (tmp_path / "mine.py").write_text("def records():\n    yield from ()\n")
+    settings += ["sources.subject=t2i", "curation.subject={}", "metrics=null", "benchmarks.a={kind: scenes}"]
+    recipe = begin(
+        str(tmp_path / "home"), "finetune", [*settings, f"curation.t2i.scores.out={{{score}}}"]
+    ).recipe
+    keys = (one.key for one in job_assets(recipe))
+    assert {key.partition("/")[0] for key in keys if key.endswith("/score_out")} == families

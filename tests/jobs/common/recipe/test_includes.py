@@ -7,6 +7,7 @@ import pytest
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.common.recipe import includes, read_recipe
+from nextscale.jobs.common.recipe.includes import parse_recipe
 from nextscale.pipelines.workspace.recipes.drafting import begin, start_draft
 
 OWN = """format: 3
@@ -51,7 +52,7 @@ def test_a_value_is_traced_to_the_line_of_the_file_that_sets_it(tmp_path):
     ("include", "message"),
     [
         ("{../../secret: [vlm]}", "no recipe '../../secret' is shipped"),
-        ("{photos: [vlm]}", "the recipe photos does not set 'vlm'"),
+        ("{photos: [vlmm]}", "the recipe photos does not set 'vlmm'"),
         ("{photos: [name.first]}", "does not set 'name.first'"),
         ("{photos: vlm}", "include must list keys"),
         ("{photos: []}", "include must list keys"),
@@ -81,3 +82,7 @@ def test_an_upgrade_of_the_included_recipe_changes_only_new_homes(tmp_path, monk
     copy = shutil.copy(path, tmp_path / "copy.yaml")
     assert begin(str(tmp_path / "home"), str(copy)).recipe.curation.t2i.filters.min_side == 70
     assert begin(str(tmp_path / "new"), path).recipe.curation.t2i.filters.min_side == 70
+
+
+def test_a_key_that_the_included_recipe_leaves_at_its_default_adds_nothing():
+    assert parse_recipe("include: {unified-scratch: [inference, curation.check_texts]}", "mine.yaml") == {}

@@ -129,8 +129,8 @@ def test_a_question_that_the_server_does_not_take_is_asked_once() -> None:
 
 
 FATAL = [
-    (Status(401), {}, "does not accept requests without a key"),
-    (Status(403), {}, "does not accept requests without a key"),
+    (Status(401), {}, "does not accept the request"),
+    (Status(403), {}, "does not accept the request"),
     (Status(402), {}, "no credit left"),
     (Status(429, error_code="insufficient_quota"), {}, "no credit left"),
     (Status(429, headers={"Retry-After": "86400"}), {}, "wait 86400 seconds"),
