@@ -93,6 +93,7 @@ def test_what_a_recipe_says_wins_over_its_format():
 
 def test_every_key_has_the_value_that_the_first_release_gave_it():
     then = yaml.safe_load((OLD / "everything-stored.yaml").read_text())
+    then["vlm"]["api_key"] = None  # No format keeps this default, which leaked OpenAI's key.
     for number in (1, 2):
         values = load_recipe(str(UNSTATED), [f"format={number}"]).model_dump(mode="json")
         assert is_within(then, values) == (number == 1)

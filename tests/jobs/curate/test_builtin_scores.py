@@ -263,7 +263,7 @@ def test_a_subject_pair_is_selected_only_if_both_licences_fit(tmp_path):
 
 
 @pytest.mark.parametrize(
-    ("score", "warns"),
+    ("score", "is_added"),
     [
         ("{target: 'builtin:licence', options: {allow: [cc0]}}", True),
         ("{target: 'builtin:benchmarks', options: {datasets: {mine: {path: ./mine}}}}", True),
@@ -272,15 +272,10 @@ def test_a_subject_pair_is_selected_only_if_both_licences_fit(tmp_path):
         ("{target: 'builtin:licence'}", False),
     ],
 )
-def test_a_filter_that_subject_pairs_lack_is_warned_of(score, warns, monkeypatch):
-    monkeypatch.setattr("nextscale.jobs.plan.preflight.filters.warn", (notices := []).append)
-    monkeypatch.setattr("nextscale.jobs.curate.scores.classifier.forbidden_positions", lambda *_: [])
+def test_a_filter_of_the_images_applies_to_their_subject_pairs(score, is_added):
     scores = UNSAFE.replace("t2i", "subject"), f"curation.t2i.scores.mine={score}"
-    recipe = small_recipe("sources.subject=t2i", *scores)
-    jobs = {one.key: one.settings(recipe, None) for one in job_assets(recipe) if "score_" in one.key}
-    for check in filter_checks(recipe, jobs, True):
-        check()
-    assert ("subject" in repr(notices)) == warns
+    keys = {one.key for one in job_assets(small_recipe("sources.subject=t2i", *scores))}
+    assert ("subject/score_mine" in keys) == is_added
 
 
 @pytest.mark.parametrize("key", ["t2i/score_blocked", "t2i/fetched"])
