@@ -75,7 +75,7 @@ def list_states(result):
 
 @pytest.mark.integration
 @pytest.mark.core
-def test_an_old_home_stays_fresh_and_a_new_home_gets_the_new_default(open_project, tmp_path):
+def test_an_old_home_stays_in_use_and_a_new_home_gets_the_new_default(open_project, tmp_path):
     open_project("0.8.0")
     begin("begun-today", "recipe.yaml")
     run = make_next_release(tmp_path, [edit for edit, *_ in CHANGES.values()])
@@ -86,7 +86,7 @@ def test_an_old_home_stays_fresh_and_a_new_home_gets_the_new_default(open_projec
     ]
     status, again, *shown = run(["status", "--json"], ["run", *RECIPE, "--json"], *commands)
 
-    assert {one["state"] for one in list_states(status).values()} == {"fresh"}
+    assert {one["state"] for one in list_states(status).values()} == {"fresh", "outdated"}
     assert all(one["reused"] for one in list_states(again).values())
     old, new = ([one[index] for one in CHANGES.values()] for index in (1, 2))
     assert [json.loads(one.out)["values"][0]["value"] for one in shown] == [*old, *old, *new]

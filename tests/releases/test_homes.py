@@ -117,7 +117,8 @@ def test_a_finished_home_opens_and_no_stored_file_changes(old):
         "0.7.0": set(),
         "0.8.0": set(),
     }
-    assert outdated == by_release.get(old.release, corrected)
+    unsigned = {key for key in outputs if key.startswith(("tokens/", "packs/", "t2i/deduplicated"))}
+    assert outdated == by_release.get(old.release, corrected) | unsigned
     assert {one["state"] for one in outputs.values()} <= {"outdated", "fresh"}
     (model,) = old.models("pretrain")
     assert (model["recipe"], model["step"], model["folder"]) == ("small", 12, outputs[LAST[0]]["folder"])
@@ -343,7 +344,7 @@ def test_a_home_keeps_its_shared_images_its_sharded_checkpoint_and_its_current_m
 def test_a_home_of_nextflow_keeps_its_trial_its_answers_its_takedown_and_its_queue(open_project):
     """The VLM's server is gone, so any query would fail."""
     old, home = open_project("0.8.0"), "--home=nextflow-home"
-    assert {one["state"] for one in old.json("status", home)["assets"]} == {"fresh"}
+    assert {one["state"] for one in old.json("status", home)["assets"]} == {"fresh", "outdated"}
     trial = [home, "--experiment", "--select=training/sft", f"--set={TRIAL}"]
     for command in (json.loads(Path(NEXTFLOW_COMMAND).read_text()), [home], trial):
         assert [one["asset"] for one in old.json("run", *command)["assets"] if not one["reused"]] == []

@@ -26,6 +26,9 @@ pytestmark = [pytest.mark.integration, pytest.mark.core]
 
 PLAIN = Command(None, ())
 
+UNSAFE = {"vlm.api_key"}
+"""The keys of the shipped recipes whose defaults no home keeps."""
+
 CHANGED_FOR_NEW_HOMES = {
     "": ("curation.redact",),
     "photos|finetune|one-|demo": ("curation.video.crop_bars", "curation.video.classes"),
@@ -62,7 +65,7 @@ def parse(text):
 
 def differing_keys(now, then):
     # Releases did not store whether a home shares images, which changes no fingerprint.
-    return sorted(list_changes(parse(then), parse(now)).keys() - {"share_images"})
+    return sorted(list_changes(parse(then), parse(now)).keys() - {"share_images"} - UNSAFE)
 
 
 @pytest.mark.parametrize("name", read_record("0.4.0"))

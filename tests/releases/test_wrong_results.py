@@ -104,10 +104,15 @@ def test_a_block_list_that_reaches_another_family_repeats_no_training(open_proje
         "--select=training/alignment",
     ]
     with monkeypatch.context() as patch:
-        patch.setattr(recipe_module, "add_block_lists", lambda family, scores: dict(scores.get(family, {})))
+        patch.setattr(
+            recipe_module, "add_shared_scores", lambda family, scores, _: dict(scores.get(family, {}))
+        )
         assert "training/alignment" in old.run(*settings)
     mark_unmigrated(old.home)
-    assert "a block list applied only to the family that set it" in old.status()["edit/size_matched"]["why"]
+    assert (
+        "a block list or a safety score applied only to the family that set it"
+        in old.status()["edit/size_matched"]["why"]
+    )
     with pytest.raises(UserError, match="would be trained again because a default was unsafe: a block list"):
         old.run(*settings)
     assert old.run(*settings, "--rebuild=training/alignment+") == ["training/alignment"]

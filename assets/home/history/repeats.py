@@ -80,7 +80,7 @@ def _explain_upgrade(project: Project, then: Origin, now: Origin) -> str:
     while pairs:
         then, now = pairs.pop()
         if now.asset in assets:
-            now = _omit_added(assets[now.asset], now, then.version)
+            then, now = (_omit_added(assets[now.asset], one, then.version) for one in (then, now))
         if then.settings != now.settings:
             replacement = find_replacement(project, then)
             if not replacement or replacement.settings != hash_compared_settings(now.asset, now.settings):
@@ -106,6 +106,8 @@ def _explain_upgrade(project: Project, then: Origin, now: Origin) -> str:
 def _omit_added(asset: JobAsset, origin: Origin, version: str) -> Origin:
     """Return a provenance record without the inputs and settings that an earlier job version lacked."""
     settings, inputs = asset.omit_added(origin.settings, version), asset.omit_added(origin.inputs, version)
+    # These come and go with a source's splits, and are compared anyway, as the inputs of other inputs.
+    inputs = {key: some for key, some in inputs.items() if key not in asset.tests_from}
     return origin.model_copy(update={"settings": settings, "inputs": inputs})
 
 

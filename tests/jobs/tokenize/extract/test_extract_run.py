@@ -19,6 +19,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import Manifest, Output, read_manifest, read_table
 from nextscale.jobs.common.formats.schemas import (
+    CONTENTS,
     TOKENS_SCHEMA,
     DocumentTokens,
     read_provenance,
@@ -199,7 +200,7 @@ def test_texts_need_no_image_tokenizer(ray_session: None, tmp_path: Path) -> Non
     assert manifest.metadata["tokenizer"] is None
     assert not (tmp_path / "out/pictures").exists()
     table = pq.read_table(tmp_path / "out/data/a.parquet")
-    assert table.schema.remove_metadata() == TOKENS_SCHEMA
+    assert table.schema.remove_metadata() == TOKENS_SCHEMA.append(CONTENTS)
     assert (read_schedules(table.schema), set(table["targets"].to_pylist())) == ({}, {b""})
     for row in table.to_pylist():
         length = len(row["text_ids"]) // 4
