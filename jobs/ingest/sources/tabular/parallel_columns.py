@@ -6,6 +6,7 @@ an image. A row with an image and a list of its captions has both at the same po
 
 from __future__ import annotations
 
+import re
 from itertools import permutations
 from typing import Any
 
@@ -14,6 +15,8 @@ from nextscale.jobs.ingest.sources.tabular.list_columns import Rows, columns_of
 
 USUAL_COLUMNS = ("texts", "images")
 """The names that OBELICS and OmniCorpus-CC give to the lists of texts and of images."""
+
+_FRAME = re.compile(r"(?i)(frame|image|img|page)[-_ ]?\d+")
 
 _MAX_LISTS = 16
 """The maximum number of list columns that are compared with each other."""
@@ -47,9 +50,14 @@ def _alternate(texts: list[Any], images: list[Any]) -> bool:
         return False
     if images == [b""]:  # This stands for a list of binary values that was too large to sample.
         return None in texts
-    if len(texts) != len(images) or not any(map(_is_image, images)):
+    if len(texts) != len(images) or not any(_is_image(one) or _names_frame(one) for one in images):
         return False
     return not any(_is_filled(text) and _is_filled(image) for text, image in zip(texts, images, strict=True))
+
+
+def _names_frame(value: Any) -> bool:
+    """Return whether a value is a short name, as for a frame of the TIFF that has a document's images."""
+    return isinstance(value, str) and _FRAME.fullmatch(value) is not None
 
 
 def _is_image(value: Any) -> bool:

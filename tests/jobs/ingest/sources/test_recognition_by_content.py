@@ -144,9 +144,10 @@ def test_documents_that_a_recipe_reads_as_photos_get_a_warning(tmp_path):
     assert "rows.jsonl holds interleaved documents" in read_warning(FolderSource(uri=str(tmp_path)))
 
 
-def test_documents_in_a_tar_are_not_taken_for_photos(tmp_path):
+@pytest.mark.parametrize("name_of_image", ["{}.png", "frame_{}"])
+def test_documents_in_a_tar_are_not_taken_for_photos(tmp_path, name_of_image):
     with tarfile.open(tmp_path / "0.tar", "w") as tar:
-        for n, row in enumerate(make_documents(place="{}.png".format)):
+        for n, row in enumerate(make_documents(place=name_of_image.format)):
             for name, data in {f"{n}.json": json.dumps(row).encode(), f"{n}.png": make_image(n)}.items():
                 (header := tarfile.TarInfo(name)).size = len(data)
                 tar.addfile(header, io.BytesIO(data))
