@@ -2,7 +2,9 @@
 
 from __future__ import annotations
 
+import atexit
 import os
+import shutil
 import signal
 import socket
 import sys
@@ -23,6 +25,9 @@ _ATTEMPTS = 3
 _STARTED: set[str] = set()
 """The session names of all Ray instances that this process has started."""
 
+_REMOVABLE: set[str] = set()
+"""The folders of those instances' logs, which are removed when this process ends."""
+
 
 def ensure_ray() -> None:
     """Connect to the Ray cluster at `RAY_ADDRESS`, or start a local Ray, unless Ray is already initialised.
@@ -34,7 +39,7 @@ def ensure_ray() -> None:
         UserError: no Ray answers at `RAY_ADDRESS`, or a local Ray does not start in time.
     """
     import ray
-    from ray._private import ray_constants
+    from ray._private import ray_constants, worker
     from ray.job_config import JobConfig
 
     if ray.is_initialized():
@@ -69,6 +74,23 @@ def ensure_ray() -> None:
     finally:
         del os.environ[ray_constants.ENABLE_RAY_CLUSTERS_ENV_VAR]  # Ray's processes have inherited it by now.
     _STARTED.add(ray.get_runtime_context().get_session_name())
+    folder = worker._global_node.get_session_dir_path()
+    _REMOVABLE.add(folder)
+    atexit.register(_remove_logs, folder)
+
+
+def keep_ray_logs() -> None:
+    """Keep the logs of the Ray instances that this process has started, because something has failed."""
+    _REMOVABLE.clear()
+
+
+def _remove_logs(folder: str) -> None:
+    """Stop a local Ray and remove its folder, unless an uncaught error or `keep_ray_logs` came first."""
+    import ray
+
+    if folder in _REMOVABLE and not hasattr(sys, "last_value") and not has_lost_own_ray():
+        ray.shutdown()
+        shutil.rmtree(folder, ignore_errors=True)
 
 
 @contextmanager

@@ -178,6 +178,10 @@ def main() -> int:
         if debug:
             raise
         code = _report(error)
+    if code and "ray" in sys.modules:
+        from nextscale.infra.launching.local_ray import keep_ray_logs
+
+        keep_ray_logs()
     if code == INTERRUPTED:
         _exit_immediately("interrupted: run the same command again to continue")
     return code

@@ -6,6 +6,7 @@ import os
 import socket
 import subprocess
 import sys
+import tempfile
 from pathlib import Path
 
 import psutil
@@ -177,3 +178,14 @@ def test_the_modules_of_rays_agent_are_compiled_before_its_time_limit_begins(tmp
     before, during = map(int, first.stdout.split())
     assert before > 10 * during, first.stderr
     assert ["compiling Ray's modules" in one.stderr for one in (first, second)] == [True, False]
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(("ending", "is_kept"), [("", False), ("keep_ray_logs()", True), ("1 / 0", True)])
+def test_rays_logs_are_kept_only_after_a_failure(ending: str, is_kept: bool) -> None:
+    code = f"from nextscale.infra.launching.local_ray import *\nensure_ray()\n{ending}"
+    # Ray puts sockets there, whose paths must be short.
+    with tempfile.TemporaryDirectory(dir="/tmp") as folder:
+        environment = os.environ | {"RAY_TMPDIR": folder, "RAY_ADDRESS": ""}
+        subprocess.run([sys.executable, "-c", code], env=environment, check=ending != "1 / 0")
+        assert any(Path(folder).glob("ray/session_2*/logs/*")) == is_kept

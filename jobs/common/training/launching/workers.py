@@ -28,7 +28,7 @@ from nextscale.infra.files import storage
 from nextscale.infra.files.full_disk import explain_full_disk, find_full_disk, raise_if_disk_full
 from nextscale.infra.hardware.out_of_memory import OutOfMemoryError, is_out_of_memory, oom_kills
 from nextscale.infra.job import Resources
-from nextscale.infra.launching.local_ray import ensure_ray, has_lost_own_ray
+from nextscale.infra.launching.local_ray import ensure_ray, has_lost_own_ray, keep_ray_logs
 from nextscale.infra.preflight import require_version
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.formats.tar_index import DamagedTarError
@@ -415,6 +415,7 @@ class _Relay:
         minutes = f"{SILENCE_SECONDS / 60:g} minutes"
         if not self._workers:
             fix = "Run the same command again; if it happens again, check Ray's logs"
+            keep_ray_logs()
             raise UserError(f"no worker started within {minutes}", "training", fix)
         self.standstill = f"the workers reported nothing for {minutes}"
         for worker in self._workers:
