@@ -18,3 +18,9 @@ def test_one_pack_is_enough_for_any_number_of_workers(make_spec, tmp_path, reque
     warnings = [call[1] for call in report.calls if call[0] == "log" and "fewer packs (1)" in call[1]]
     assert len(warnings) == (workers > 1)
     assert ("progress", 2, 2, "steps") in report.calls
+
+
+@pytest.mark.integration
+def test_a_worker_ignores_the_rank_that_mpirun_gave_the_command(make_spec, monkeypatch):
+    monkeypatch.setenv("OMPI_COMM_WORLD_LOCAL_RANK", "1")
+    assert run(make_spec("mpi", model=TINY_MODEL, steps=1, workers=1), Recorder()).counts.kept

@@ -80,6 +80,8 @@ def import_deepspeed(device: torch.device) -> Any:
         os.environ["DS_ACCELERATOR"] = "cpu"  # otherwise DeepSpeed moves the weights to any GPU it finds
     # Ray Train sets LOCAL_RANK. A run without Ray workers is rank 0.
     os.environ.setdefault("LOCAL_RANK", "0")
+    # `mpirun` started the command and not this worker, and DeepSpeed refuses two different ranks.
+    os.environ.pop("OMPI_COMM_WORLD_LOCAL_RANK", None)
     logging.getLogger("DeepSpeed").setLevel(logging.ERROR)
     warnings.filterwarnings("ignore", category=FutureWarning, module="torch.distributed.c10d_logger")
     import deepspeed
