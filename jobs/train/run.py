@@ -89,6 +89,10 @@ def run(
         if spec.settings.stage.compile and not spec.resources.gpus and (problem := cpu_compiler_problem()):
             raise UserError(problem.what, f"stages.{name}.compile", f"{problem.fix}, or set it to false")
         stage = size_stage(spec.settings.stage, read_manifest(folders[0]).metadata | {"packs": packs})
+        if (warmup := stage.warmup_steps or 0) > stage.steps and stage.learning_rate:
+            what = f"the warm-up of {warmup:,} steps outlasts the stage"
+            rate = f"its learning rate reaches only {stage.steps / warmup:.0%} of the peak"
+            report.log(f"warning: {what}, so {rate}. Lower stages.{name}.warmup_steps")
         settings = spec.settings.model_copy(update={"stage": stage})
         left_out = {"stage": HOW_IT_RUNS | IN_PACKS | SCHEDULE, "needed": True, "previews": True}
         task = sharing_task(

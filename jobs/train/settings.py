@@ -194,8 +194,8 @@ class Stage(Section):
     `offload_optimizer`. `sharded_muon` computes the same updates under DeepSpeed, which shards the optimizer
     state. It needs `zero_stage` 1 or 2, without `offload_optimizer`.
     """
-    warmup_steps: int = Field(default=20, ge=0)
-    """The number of steps of linear learning rate warm-up."""
+    warmup_steps: int | None = Field(default=None, ge=0)
+    """The number of steps of linear learning rate warm-up. Null: 20, but at most half of the stage."""
     final_learning_rate: float = Field(default=0.1, ge=0, le=1)
     """The learning rate at the last step, as a fraction of `learning_rate`."""
     decay: float = Field(default=1.0, ge=0, le=1)

@@ -62,6 +62,8 @@ from nextscale.jobs.train.step_metrics import (
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.network.lora import SCALE, is_lora
 
+_WARMUP_STEPS = 20
+
 MOST_NAMED = 5
 """The maximum number of packs that a divergence error lists, since a step can have thousands."""
 
@@ -255,7 +257,9 @@ def peak_of(stage: Stage, step: int) -> float:
 def learning_rate_of(stage: Stage, step: int) -> float:
     """Return a stage's learning rate at a step (counted from 0), including warm-up, decay and restarts."""
     peak, final, cycle = peak_of(stage, step), stage.final_learning_rate, stage.cycle(step)
-    warmup = min(stage.warmup_steps, len(cycle) // 2) if cycle.start else stage.warmup_steps
+    warmup = _WARMUP_STEPS if stage.warmup_steps is None else stage.warmup_steps
+    if cycle.start or stage.warmup_steps is None:
+        warmup = min(warmup, len(cycle) // 2)
     return learning_rate(step - cycle.start, len(cycle), peak, warmup, final, stage.decay)
 
 

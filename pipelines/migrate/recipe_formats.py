@@ -16,6 +16,7 @@ from nextscale.jobs.common.recipe.implied import Values, is_mixed, list_optional
 _FORMAT_2: Defaults = {
     "Inference": {"fast_kernels": None},
     "RaftFlow": {"device": "cpu"},
+    "Stage": {"warmup_steps": 20},
     "SubjectCuration": {"min_similarity": 0.6, "pairs_per_picture": 3},
 }
 _FORMAT_1: Defaults = _FORMAT_2 | {
@@ -23,7 +24,7 @@ _FORMAT_1: Defaults = _FORMAT_2 | {
     "T2ICuration": {"across_drops": False},
     "Model": {"context_mode": "shifted"},
     "Packing": {"held_out": 0.0},
-    "Stage": {"decay_embeddings": True},
+    "Stage": {"decay_embeddings": True, "warmup_steps": 20},
     "_Generated": {"generator": 1},
     "SceneVideosSource": {"generator": 2},
 }

@@ -30,7 +30,11 @@ UNSAFE = {"vlm.api_key"}
 """The keys of the shipped recipes whose defaults no home keeps."""
 
 CHANGED_FOR_NEW_HOMES = {
-    "": ("curation.redact",),
+    "": (
+        "curation.redact",
+        *(f"stages.{one}.warmup_steps" for one in ("alignment", "continued", "sft", "reasoning")),
+        *(f"stages.pretrain{one}.warmup_steps" for one in ("", "_small", "_large", "_256", "_512", "_1024")),
+    ),
     "photos|finetune|one-|demo": ("curation.video.crop_bars", "curation.video.classes"),
     "photos|finetune|one-": (
         "curation.video.filters.max_looks_rank",

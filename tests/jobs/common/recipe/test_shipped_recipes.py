@@ -69,6 +69,6 @@ def check_recipe_fits_together(name: str, tmp_path: Path) -> None:
         assert stage.packing.max_tokens > 2 * longest
         # A stage that is measured in tokens takes the fewest steps if every pack is full.
         steps = stage.steps or (stage.tokens or 0) / (stage.packs_per_step * stage.packing.max_tokens)
-        assert stage.epochs or stage.warmup_steps <= (
+        assert stage.epochs or (stage.warmup_steps or 0) <= (
             stage.readings.min_steps if stage.readings else steps - 1
         )
