@@ -32,6 +32,7 @@ from nextscale.assets.ingest.reader_corrections import (
     PREVIEW_CORRECTION,
     TAKEDOWN_CORRECTION,
     add_correction,
+    list_verbatim_fixes,
     reader_version_fields,
 )
 from nextscale.assets.job_asset import JobAsset, stage
@@ -204,6 +205,7 @@ def _source_assets(recipe: Recipe, curation: EditCuration, source: Source) -> li
             EditAuditSettings(source=source, min_score=curation.min_score, max_changed=max_changed),
             "The curated documents: edits that follow their instruction, from subsets that passed the audit.",
             (UNIQUE_IDS, NO_BAD, FORM, DECODABLE, DOCUMENTS),
+            latest_fixes=list_verbatim_fixes(source, recipe.curation.check_texts),
         ),
     ]
 

@@ -24,7 +24,7 @@ from nextscale.assets.curate.embedding_stages import StageEncoder
 from nextscale.assets.curate.plugin_stages import score_assets
 from nextscale.assets.curate.vlm_stages import vlm_asset_fields
 from nextscale.assets.ingest.fetch import records_asset
-from nextscale.assets.ingest.reader_corrections import image_version_fields
+from nextscale.assets.ingest.reader_corrections import image_version_fields, list_verbatim_fixes
 from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import CATALOGUE
@@ -129,6 +129,7 @@ def _pairing_assets(recipe: Recipe, source: Source, encoder: StageEncoder) -> li
             (UNIQUE_IDS, ANSWERED, NO_PAIR_TWICE, SAME_GROUP, DOCUMENTS, PAIR_DOCUMENTS, DECODABLE),
             thresholds={"vlm": SPEED_ONLY},
             tokens="subject",
+            latest_fixes=list_verbatim_fixes(source, recipe.curation.check_texts),
             **vlm_asset_fields(
                 "4", vlm, {"4": "pairs without captions are not rejected as `dissimilar_captions`"}
             ),

@@ -27,6 +27,7 @@ from nextscale.assets.ingest.reader_corrections import (
     PREVIEW_CORRECTION,
     add_correction,
     add_tar_correction,
+    list_verbatim_fixes,
     reader_version_fields,
 )
 from nextscale.assets.job_asset import JobAsset, stage
@@ -86,6 +87,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             "Triplets that pass every threshold, as WebDataset tars.",
             (UNIQUE_IDS, thresholds_hold(RULES, "filters"), DECODABLE, DOCUMENTS, ORDER),
             tokens="triplets",
+            latest_fixes=list_verbatim_fixes(source, recipe.curation.check_texts),
         ),
     ]
 

@@ -23,9 +23,12 @@ from nextscale.assets.curate.plugin_stages import score_assets
 from nextscale.assets.curate.vlm_stages import vlm_asset_fields
 from nextscale.assets.ingest.fetch import records_asset
 from nextscale.assets.ingest.reader_corrections import (
+    DIALOGUE_CORRECTION,
     PREVIEW_CORRECTION,
     TAKEDOWN_CORRECTION,
+    VERBATIM_CORRECTION,
     add_correction,
+    list_verbatim_fixes,
     reader_version_fields,
 )
 from nextscale.assets.job_asset import JobAsset, WrongResult, stage
@@ -102,6 +105,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
     read = add_correction(read, source, "6", _LLAVA_CORRECTION, LlavaOneVisionSource)
     read = add_correction(read, source, "7", _TABLE_CORRECTION, TableSource)
     read = add_correction(read, source, "8", PREVIEW_CORRECTION)
+    read = add_correction(read, source, "9", TAKEDOWN_CORRECTION)
     return [
         *stages,
         stage(
@@ -110,7 +114,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             (records_asset(recipe, "understanding"),),
             CheckDialoguesSettings(source=source, max_bytes=limits.max_bytes, max_pixels=limits.max_pixels),
             "Every dialogue of the source, decoded and scored.",
-            **add_correction(read, source, "9", TAKEDOWN_CORRECTION),
+            **add_correction(read, source, "10", f"{DIALOGUE_CORRECTION}; {VERBATIM_CORRECTION}"),
         ),
         *scores,
         stage(
@@ -122,6 +126,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             (UNIQUE_IDS, thresholds_hold(RULES, "dialogues"), DECODABLE, DOCUMENTS),
             tokens="dialogues",
             version="2",
+            latest_fixes=list_verbatim_fixes(source, checks_texts=True),  # It also trimmed the answers.
         ),
     ]
 

@@ -25,6 +25,10 @@ LIST_CORRECTION = "captions and splits are read from any number of lists"
 MARK_CORRECTION = "the markers of other tools are removed from captions"
 PREVIEW_CORRECTION = "the preview in a RAW file is not taken for the photo"
 TAKEDOWN_CORRECTION = "a takedown follows each image of a record, and the copies of these images"
+DIALOGUE_CORRECTION = (
+    "dialogues with masked answers, tools or unfilled placeholders are rejected, and reasoning is kept"
+)
+VERBATIM_CORRECTION = "a source's instructions and answers are kept as they are or rejected, never rewritten"
 _TAR_CORRECTION = "a tar that is cut short or has a damaged header is reported on every release of Python"
 
 
@@ -53,6 +57,12 @@ def image_version_fields(source: Source) -> dict[str, Any]:
     return add_correction(
         fields, source, "11", f"{LIST_CORRECTION}, {MARK_CORRECTION}, and {PREVIEW_CORRECTION}"
     )
+
+
+def list_verbatim_fixes(source: Source, checks_texts: bool) -> tuple[str, ...]:
+    """Return the `latest_fixes` of a stage that checks the instructions or answers of a source."""
+    is_affected = checks_texts and add_correction({}, source, "", VERBATIM_CORRECTION)
+    return (VERBATIM_CORRECTION,) if is_affected else ()
 
 
 def add_tar_correction(fields: dict[str, Any], source: Source, version: str) -> dict[str, Any]:

@@ -8,7 +8,7 @@ from dataclasses import dataclass
 import pyarrow as pa
 
 from nextscale.jobs.common.media.text_checks import check_text
-from nextscale.jobs.common.media.text_checks.markup import remove_markers
+from nextscale.jobs.common.media.text_checks.markup import remove_stray_markers
 from nextscale.jobs.common.media.text_checks.results import REASONS, Purpose
 from nextscale.jobs.common.vlm.answer_monitor import excerpt
 from nextscale.jobs.curate.catalogue import reject, set_column
@@ -56,8 +56,8 @@ class Findings:
         return cleaned
 
     def check_context(self, text: str) -> str:
-        """Return a text that is not learnt without its markers. Nothing else is wrong with such a text."""
-        if not self.is_enabled or (cleaned := remove_markers(text)) == text:
+        """Return a text that is not learnt without its stray markers. Such a text is never rejected."""
+        if not self.is_enabled or (cleaned := remove_stray_markers(text)) == text:
             return text
         self.note(text, "markers")
         return cleaned

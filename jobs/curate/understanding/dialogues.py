@@ -103,5 +103,7 @@ def _segments(record: DialogueRecord, pictures: list[ImageSegment]) -> Iterator[
         for number, piece in enumerate(turn.text.split(IMAGE_MARK)):
             if number:
                 yield next(left)
-            if text := piece.strip():
-                yield TextSegment(text=text, loss=turn.role == "assistant")
+            if turn.role == "assistant":
+                yield TextSegment(text=piece, loss=True)
+            elif text := piece.strip():
+                yield TextSegment(text=text, loss=False)

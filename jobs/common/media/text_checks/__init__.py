@@ -4,6 +4,9 @@
 text from the user's source needs stronger evidence, and is otherwise kept with a doubt. Quoted words are
 never evidence, because an image can show any text. All steps take time linear in the text's length.
 
+Only captions and a model's texts are cleaned. A user's instruction or reply loses at most a stray end
+marker and its image placeholders.
+
 Each step is a module. It returns None if it has nothing to say about a text.
 """
 

@@ -42,8 +42,9 @@ def check_form(text: str, by_model: bool, purpose: Purpose) -> CheckedText | Non
     is_failure = {Sign.FAILURE, Sign.SYSTEM} <= signs and not signs & {Sign.WRITER, Sign.APOLOGY}
     is_described = Sign.DISPLAY in signs or words[:1] == ["a"]
     if has_form and (Sign.FAILURE in signs or not start[0].isalnum() or "Error" in start[:60]):
-        # A reply may explain an error message, or be JSON.
-        if (purpose != "reply" or is_failure) and words[:1] != ["a"]:
+        # A reply may explain an error message. A reply or an instruction may be JSON.
+        is_suspect = purpose == "description" or (purpose != "reply" and (by_model or Sign.FAILURE in signs))
+        if (is_suspect or is_failure) and words[:1] != ["a"]:
             is_sure = purpose != "reply" or start.lower().startswith("error")
             return reject_or_doubt(
                 text, "error_message", is_sure and (by_model or is_failure or not is_described)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from itertools import pairwise
 
-from nextscale.jobs.common.media.text_checks.results import CheckedText, Purpose, reject_or_doubt
+from nextscale.jobs.common.media.text_checks.results import CheckedText, Purpose, is_verbatim, reject_or_doubt
 from nextscale.jobs.common.media.text_checks.sentences import SENTENCE_END
 from nextscale.jobs.common.media.text_checks.signs import split_words
 
@@ -15,6 +15,9 @@ _PROBE = 8
 _MAX_PERIOD = 1000
 _MIN_LOOP = 24
 """The number of characters that the copies after the first must have in all to be a loop."""
+
+_LAYOUT = re.compile(r"[<>|{}\[\]=;&\\\t]")
+"""The pattern of the characters that show a repeated piece to be code or a row of a table."""
 
 
 def _find_loop(text: str, start: int) -> tuple[int, int, int] | None:
@@ -47,7 +50,10 @@ def _find_cut(text: str, first: int, period: int, end: int) -> int:
 
 
 def cut_loops(text: str, by_model: bool, purpose: Purpose) -> CheckedText | None:
-    """Reduce each run of equal pieces to one piece, and judge a text that repeats itself with variations."""
+    """Reduce each run of equal pieces to one piece, and judge a text that repeats itself with variations.
+
+    A user's instruction or reply is never cut. It is rejected if it ends in a loop of prose.
+    """
     pieces, position = [], 0
     while loop := _find_loop(text, position):
         first, period, end = loop
@@ -56,6 +62,10 @@ def cut_loops(text: str, by_model: bool, purpose: Purpose) -> CheckedText | None
         is_meant = (not by_model and period < _MIN_LOOP and end - first < min(4 * period, 100)) or (
             purpose == "reply" and (end - first < 200 or not split_words(piece))
         )
+        if is_verbatim(by_model, purpose):
+            if not is_meant and any(map(str.isalpha, piece)) and not _LAYOUT.search(piece):
+                return reject_or_doubt(text, "repetition", end >= len(text) - 1 and end - first >= 4 * period)
+            is_meant = True
         stop = end if is_meant or piece.isspace() else _find_cut(text, first, period, end)
         pieces.append(text[position:stop])
         position = end

@@ -34,6 +34,11 @@ class CheckedText(NamedTuple):
     """What may be wrong with a text that is kept."""
 
 
+def is_verbatim(by_model: bool, purpose: Purpose) -> bool:
+    """Return whether a text must be kept as it is or rejected: a user's instruction or reply."""
+    return not by_model and purpose != "description"
+
+
 def reject_or_doubt(text: str, reason: str, is_sure: bool) -> CheckedText:
     """Reject a text if the evidence is sure, and else keep it with a doubt."""
     return CheckedText(None, reason) if is_sure else CheckedText(text, None, reason)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 from dataclasses import dataclass
 
-from nextscale.jobs.common.media.text_checks.results import CheckedText, Purpose
+from nextscale.jobs.common.media.text_checks.results import CheckedText, Purpose, is_verbatim
 from nextscale.jobs.common.media.text_checks.sentences import SENTENCE_END, mask_quotations
 from nextscale.jobs.common.media.text_checks.signs import Sign, find_signs, split_words
 
@@ -64,7 +64,10 @@ class _Sentence:
 
 
 def remove_talk(text: str, by_model: bool, purpose: Purpose) -> CheckedText | None:
-    """Reject a text that starts with a refusal, and remove the sentences that are addressed to a user."""
+    """Reject a text that starts with a refusal, and remove the sentences that are addressed to a user.
+
+    A user's instruction or reply keeps such sentences, with a doubt.
+    """
     opener = _OPENER.match(text) if purpose != "reply" else None
     if (
         not opener
@@ -89,6 +92,8 @@ def remove_talk(text: str, by_model: bool, purpose: Purpose) -> CheckedText | No
             doubt = doubt or reason
     if is_cut:
         cleaned = "".join(kept).strip()
+        if is_verbatim(by_model, purpose) and split_words(cleaned):
+            return CheckedText(text, None, "chatter")
         return CheckedText(cleaned if split_words(cleaned) else None, "chatter", doubt)
     if opener and purpose == "description" and len(text) > 2 * start:
         doubt = doubt or "chatter"

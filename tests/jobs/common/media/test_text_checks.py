@@ -120,6 +120,35 @@ def test_a_dialogue_may_chat_decline_and_contain_tables():
     assert check_text(REJECTED["error_message"][0], purpose="reply").text is None
 
 
+@pytest.mark.parametrize("purpose", ["instruction", "reply"])
+@pytest.mark.parametrize(
+    "text",
+    [
+        "<ref>the tail</ref><box>[[120, 80, 410, 390]]</box>",
+        "<think>One is left, two are right.</think><answer>3</answer>",
+        "<table>" + "<tr><td></td><td></td><td></td></tr>" * 12 + "</table>",
+        "| a | b |\n" + "| no | no |\n" * 40,
+        "    if a:  # USER: [CLS]\n        b()\n```\n",
+        '{"colour": "red"}',
+        "It costs <s>5</s>",
+        "[image](a.png) has <|im_end|> in it.",
+        "Sure! Here is the description: a dog. Make it blue.",
+    ],
+)
+def test_a_users_instruction_or_reply_loses_only_a_stray_end_marker(text, purpose):
+    assert check_text(text, purpose=purpose)[:2] == (text, None)
+    assert check_text(f"{text}<|im_end|>\n<eos>", purpose=purpose)[:2] == (text.rstrip(), "markers")
+
+
+def test_a_users_instruction_loses_its_placeholders_and_a_loop_is_rejected_whole():
+    placed = "<img><|image_1|></img> Write  this on <|image_1|> twice."
+    assert check_text(placed, purpose="instruction").text == "Write  this on the image twice."
+    loop = f"It rains. {f'{DOG} ' * 12}"
+    assert check_text(loop, purpose="reply") == (None, "repetition", None)
+    assert check_text(f"{loop}The end.", purpose="reply") == (f"{loop}The end.", None, "repetition")
+    assert check_text(loop, by_model=True, purpose="reply").text == f"It rains. {DOG}"
+
+
 PIECES = [*GOOD, *(text for text, *_ in CLEANED), *chain(*REJECTED.values()), '"', "'", "\n", " ", ":", ""]
 
 
