@@ -15,7 +15,11 @@ from nextscale.assets.checks import (
 )
 from nextscale.assets.curate.plugin_stages import score_assets
 from nextscale.assets.ingest.fetch import records_asset
-from nextscale.assets.ingest.reader_corrections import add_correction, reader_version_fields
+from nextscale.assets.ingest.reader_corrections import (
+    DIALOGUE_CORRECTION,
+    add_correction,
+    reader_version_fields,
+)
 from nextscale.assets.job_asset import JobAsset, WrongResult, stage
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.scores.settings import bounds_of
@@ -26,6 +30,7 @@ from nextscale.jobs.ingest.sources.settings import MessagesSource
 _CHAT_CORRECTION = WrongResult(
     "dialogues that have images, videos or sounds, or are labelled as bad, are rejected"
 )
+_RENDERED_CORRECTION = "rendered chats are read as dialogues, and a shared instruction makes no duplicate"
 
 
 def assets(recipe: Recipe) -> list[JobAsset]:
@@ -35,6 +40,9 @@ def assets(recipe: Recipe) -> list[JobAsset]:
         return []
     scorers = recipe._scores_of("text")
     scores = score_assets("text/scored", scorers, source, curation.max_bytes)
+    read = add_correction(
+        reader_version_fields(source, "3", "4"), source, "5", _CHAT_CORRECTION, MessagesSource
+    )
     return [
         stage(
             "text/scored",
@@ -42,9 +50,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             (records_asset(recipe, "text"),),
             TextScoreSettings(source=source, max_bytes=curation.max_bytes),
             "Every text, with statistics on length, words and repetition, and a MinHash signature.",
-            **add_correction(
-                reader_version_fields(source, "3", "4"), source, "5", _CHAT_CORRECTION, MessagesSource
-            ),
+            **add_correction(read, source, "6", f"{DIALOGUE_CORRECTION}; {_RENDERED_CORRECTION}"),
         ),
         *scores,
         stage(

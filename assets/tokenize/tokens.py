@@ -37,6 +37,8 @@ TOKENIZER = "tokenizer/joint"
 
 _TEMPLATES = "dialogues now match chat templates whose markers end in a space or a think block"
 
+_THOUGHTS = "the <think> block of an answer has the model's own tokens, and replaces the empty block"
+
 _COPIES = "copies of an image or a text are held out together, also across families"
 
 _UNHASHED_FOR_INTERLEAVED = {"tokens": {"min_psnr", "max_errored", "workers", "gpus_per_worker", "prefetch"}}
@@ -112,6 +114,11 @@ def _family(documents: str) -> Family:
     return documents.partition("/")[0]
 
 
+def _may_have_answers(documents: JobAsset) -> bool:
+    family = documents.family
+    return not documents.has_images or (family is not None and "reply" in SPECS[family].texts.purposes)
+
+
 def _asset(recipe: Recipe, documents: JobAsset, levels: tuple[str, ...]) -> JobAsset:
     tokens, is_cuda = recipe.tokens, recipe.tokens.device == "cuda"
     workers = tokens.workers or recipe.inference.workers
@@ -127,6 +134,8 @@ def _asset(recipe: Recipe, documents: JobAsset, levels: tuple[str, ...]) -> JobA
         "corrections": {"8": _COPIES}
         | ({"7": _TEMPLATES} if recipe.model.text_tokenizer != "builtin" else {}),
     }
+    if recipe.model.text_tokenizer != "builtin" and _may_have_answers(documents):
+        common |= {"version": "9", "corrections": common["corrections"] | {"9": _THOUGHTS}}
     if not documents.has_images:
         return JobAsset(
             inputs=(documents.key,),

@@ -118,7 +118,7 @@ def test_a_finished_home_opens_and_no_stored_file_changes(old):
         "0.8.0": set(),
     }
     unsigned = {key for key in outputs if key.startswith(("tokens/", "packs/", "t2i/deduplicated"))}
-    assert outdated == by_release.get(old.release, corrected) | unsigned
+    assert outdated == by_release.get(old.release, corrected) | unsigned | {"text/scored"}
     assert {one["state"] for one in outputs.values()} <= {"outdated", "fresh"}
     (model,) = old.models("pretrain")
     assert (model["recipe"], model["step"], model["folder"]) == ("small", 12, outputs[LAST[0]]["folder"])

@@ -16,7 +16,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
-from itertools import accumulate, pairwise
+from itertools import accumulate, pairwise, takewhile
 from operator import or_
 
 import numpy as np
@@ -93,8 +93,8 @@ def _add_markers(
     was_answer = False
     for segment, is_answer in zip(segments, _answers(segments), strict=True):
         if is_answer and not was_answer:
-            yield _text(markers.answer)
-            space = markers.answer_space
+            opening, space = _open_answer(segment, markers, text)
+            yield _text(opening)
         elif was_answer and not is_answer:
             yield _text(markers.end, loss=True)
             yield _text(markers.go_on)
@@ -103,6 +103,19 @@ def _add_markers(
         was_answer, space = is_answer, ""
     if was_answer and markers.end != (text.end_id,):  # The end token is appended to every document anyway.
         yield _text(markers.end, loss=True)
+
+
+def _open_answer(answer: SegmentTokens, markers: Markers, text: TextTokenizer) -> tuple[Sequence[int], str]:
+    """Return the ids before an answer, and the whitespace to put at the answer's start.
+
+    An answer that starts with a special token has a `<think>` block, which replaces the template's empty one.
+    """
+    first = answer.ids[:1].tolist()
+    # SentencePiece decodes its token for a space to nothing too, but not between two words.
+    word = text.encode("a") if first and not text.decode(first) else []
+    if not word or text.decode([*word, *first, *word]) != text.decode(2 * word):
+        return markers.answer, markers.answer_space
+    return list(takewhile(lambda id_: id_ != first[0], markers.answer)), ""
 
 
 def _prepend_space(space: str, segment: SegmentTokens, text: TextTokenizer) -> SegmentTokens:

@@ -74,7 +74,7 @@ checksum of its candidate frames' times there, because a score must cover the fr
 _CANDIDATES = "candidate_times"
 """The column of `jobs.curate.video.candidates`, which is not imported because only videos need that code."""
 
-_NOT_NEEDED = ("signature", "truth")
+_NOT_NEEDED = ("signature", "sentence_hashes", "truth")
 _IDENTIFY = ("source", "sample_id", "sha256", "metadata")
 
 

@@ -7,7 +7,8 @@ kept.
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
+from typing import Any
 
 import numpy as np
 import pyarrow as pa
@@ -24,8 +25,9 @@ from nextscale.jobs.curate.scores.join import with_scores
 from nextscale.jobs.curate.scores.settings import Bounds
 from nextscale.jobs.curate.show import by_reason, show
 from nextscale.jobs.curate.stages import publish_decided
+from nextscale.jobs.curate.text.dialogue_copies import SENTENCES, compare_answers, select_own_sentences
 from nextscale.jobs.curate.text.rules import RULES
-from nextscale.jobs.curate.text.score import PERMUTATIONS, read_signature
+from nextscale.jobs.curate.text.score import PERMUTATIONS, compute_minhash, read_signature
 from nextscale.jobs.curate.text.settings import TextDuplicates, TextFilters, TextFilterSettings
 
 SHEET_TEXTS = 4
@@ -68,9 +70,27 @@ def decide(
     def same_words(rows: list[int]) -> list[int | None]:
         return _near_duplicates([signatures[row] for row in rows], duplicates.min_similarity)
 
+    sentences: list[Any] = (
+        scores[SENTENCES].to_pylist() if SENTENCES in scores.column_names else [None] * len(ids)
+    )
+
+    def same_dialogue(rows: list[int]) -> list[int | None]:
+        def is_copy(first: int, second: int) -> bool:
+            one, other = rows[first], rows[second]
+            whole = read_signature(signatures[one]).jaccard(read_signature(signatures[other]))
+            answers = compare_answers(sentences[one], sentences[other])
+            return bool(min(whole, answers) >= duplicates.min_similarity)
+
+        own = select_own_sentences([sentences[row] for row in rows])
+        return _near_duplicates(list(map(compute_minhash, own)), duplicates.min_similarity, is_copy)
+
     firsts: dict[int, int] = {}
-    for reason, find in (("exact_duplicate", same_text), ("near_duplicate", same_words)):
-        rows = [row for row, known in enumerate(reasons) if known is None]
+    for reason, find, among in (
+        ("exact_duplicate", same_text, range(len(ids))),
+        ("near_duplicate", same_words, [row for row, one in enumerate(sentences) if one is None]),
+        ("near_duplicate", same_dialogue, [row for row, one in enumerate(sentences) if one is not None]),
+    ):
+        rows = [row for row in among if reasons[row] is None]
         for row, first in zip(rows, find(rows), strict=True):
             if first is not None:
                 reasons[row], firsts[row] = reason, rows[first]
@@ -81,11 +101,13 @@ def decide(
     return set_column(reject(scores, reasons, details), "duplicate_of", duplicate_of, pa.uint64())
 
 
-def _near_duplicates(stored: list[bytes], min_similarity: float) -> list[int | None]:
+def _near_duplicates(
+    stored: list[bytes], min_similarity: float, confirm: Callable[[int, int], bool] = lambda *_: True
+) -> list[int | None]:
     """Return, for each MinHash signature, the first earlier kept text that is similar enough, or None.
 
     The LSH buckets only propose pairs: nearly all pairs at the threshold, and even more above it. The Jaccard
-    estimate from the whole signature decides.
+    estimate from the whole signature decides, unless `confirm` refuses the pair with these two indices.
     """
     if min_similarity >= 1.0:
         return [None] * len(stored)
@@ -99,7 +121,8 @@ def _near_duplicates(stored: list[bytes], min_similarity: float) -> list[int | N
     found: list[int | None] = []
     for number, signature in enumerate(signatures):
         near = sorted(int(key) for key in index.query(signature))
-        match = next((n for n in near if signature.jaccard(signatures[n]) >= min_similarity), None)
+        similar = (n for n in near if signature.jaccard(signatures[n]) >= min_similarity)
+        match = next((n for n in similar if confirm(n, number)), None)
         found.append(match)
         if match is None:
             index.insert(str(number), signature)

@@ -15,6 +15,7 @@ _TEXTS = {
     "repeated_lines": "Share of the lines that repeat another.",
     "top_phrase": "Share of the characters in the most frequent pair of words, if it is repeated.",
     "signature": "MinHash signature of the text, for finding near duplicates.",
+    "sentence_hashes": "Hashes of a dialogue's sentences, for finding near duplicates.",
     "drop": "The drop that the text comes from.",
 }
 

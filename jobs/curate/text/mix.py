@@ -39,6 +39,7 @@ from nextscale.jobs.curate.originals import UNIT_BYTES, Row, ShardRows, cut, lis
 from nextscale.jobs.curate.quotas import choose
 from nextscale.jobs.curate.redaction.apply import redact_documents
 from nextscale.jobs.curate.show import show, show_stages
+from nextscale.jobs.curate.text.dialogue_copies import SENTENCES
 from nextscale.jobs.curate.text.score import FAMILY, _is_same
 from nextscale.jobs.curate.text.settings import TextMixSettings
 from nextscale.jobs.ingest.sources import ChatRecord, Turn
@@ -51,8 +52,8 @@ STAGES = ("scored", "filtered", "mixed")
 _ROW = ["drop", "shard", "source", "subset", "sample_id", "sha256"]
 """The catalogue columns that are sent to the workers which write the documents."""
 
-_SIGNATURE = "signature"
-"""The name of the MinHash column, which this stage drops because it takes half a kilobyte per text."""
+_HASHES = ("signature", SENTENCES)
+"""The columns for finding duplicates, which this stage drops because they take half a kilobyte per text."""
 
 
 def run(spec: JobSpec[TextMixSettings], report: Reporter) -> Manifest:
@@ -66,10 +67,10 @@ def run(spec: JobSpec[TextMixSettings], report: Reporter) -> Manifest:
     if not drops:  # The source is empty, and the recipe goes on without it.
         empty = output.publish_table(CATALOGUE, pa.schema(BASE_FIELDS).empty_table())
         return commit(spec, [empty], Counts(), {"texts": 0, "characters": 0, "subsets": {}})
-    earlier = merge([rejected_before(folder).drop_columns([_SIGNATURE]) for folder in drops.values()])
+    earlier = merge([_drop_hashes(rejected_before(folder)) for folder in drops.values()])
     passed = []
     for drop, folder in drops.items():
-        rows = kept_rows(read_catalogue(folder)).drop_columns([_SIGNATURE])
+        rows = _drop_hashes(kept_rows(read_catalogue(folder)))
         passed.append(rows.append_column("drop", pa.array([drop] * len(rows), pa.string())))
     rejected = {_part(subset) for subset in earlier["subset"].to_pylist()}
     catalogue, subsets = _choose(merge(passed), rejected, spec.settings.weights, spec.seed)
@@ -193,6 +194,10 @@ def write_unit(unit: Unit[ShardRows], output: Output, settings: TextMixSettings)
     counts = Counts(total=unit.size, kept=len(written), errored=len(changed))
     metadata = {SOURCE_CHANGED: changed} if changed else {}
     return Receipt(unit=unit.name, files=tuple(entries), counts=counts, metadata=metadata)
+
+
+def _drop_hashes(catalogue: pa.Table) -> pa.Table:
+    return catalogue.drop_columns([name for name in _HASHES if name in catalogue.column_names])
 
 
 def text_documents(part: ShardRows, source: Source, max_bytes: int) -> Iterator[tuple[Document, int]]:

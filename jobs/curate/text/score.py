@@ -26,10 +26,10 @@ from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.media.words import fold, stands_alone, words
 from nextscale.jobs.curate.catalogue import kept_rows
 from nextscale.jobs.curate.stages import SUFFIX, Measures, measure
+from nextscale.jobs.curate.text.dialogue_copies import SENTENCES, hash_sentences
 from nextscale.jobs.curate.text.settings import TextScoreSettings
 from nextscale.jobs.ingest.sources import ChatRecord, TextRecord
 from nextscale.jobs.ingest.sources.read import read_texts
-from nextscale.jobs.ingest.sources.settings import _has_messages
 
 FAMILY: Final = "text"
 
@@ -54,8 +54,8 @@ SCORES_SCHEMA = pa.schema(
 )
 """The schema of the text measures, one row per record. `reason` is set only if the source reports one."""
 
-_WITH_TURNS = SCORES_SCHEMA.append(pa.field("turns", pa.int64()))
-"""The schema for a source with dialogues. It adds the number of `turns`, which is null for other texts."""
+_DIALOGUE_FIELDS = (pa.field("turns", pa.int64()), pa.field(SENTENCES, pa.binary()))
+"""The columns that only dialogues have: the number of turns, and the hashes of the sentences."""
 
 OPENING_CHARACTERS = 120
 
@@ -101,7 +101,8 @@ def measures(settings: TextScoreSettings) -> Measures[TextRecord]:
         TextRecord,
         lambda shard: read_texts(settings.source, shard, settings.max_bytes),
         lambda record, shard: score_row(record, shard.name, shard.part),
-        _WITH_TURNS if _has_messages(settings.source) else SCORES_SCHEMA,
+        SCORES_SCHEMA,
+        optional=_DIALOGUE_FIELDS,
     )
 
 
@@ -120,7 +121,7 @@ def score_row(record: TextRecord, shard: str, part: str) -> dict[str, Any]:
     if isinstance(record, ChatRecord):
         # Many dialogues share a long system prompt, which would make them near duplicates.
         text = "\n\n".join(turn.text for turn in record.turns if turn.role != "system")
-        row["turns"] = len(record.turns)
+        row |= {"turns": len(record.turns), SENTENCES: hash_sentences(record.turns)}
     known = {
         "sample_id": sample_id(FAMILY, [data]),
         "sha256": hashlib.sha256(data).hexdigest(),
@@ -192,7 +193,12 @@ def _signature(found: list[str]) -> bytes:
     """Return the MinHash signature of a text's word 5-grams, ignoring case and surrounding punctuation."""
     plain = [fold(word).strip(_PUNCTUATION) for word in found]
     runs = {" ".join(plain[n : n + SHINGLE_WORDS]) for n in range(max(1, len(plain) - SHINGLE_WORDS + 1))}
+    return compute_minhash([run.encode() for run in sorted(runs)])
+
+
+def compute_minhash(items: list[bytes]) -> bytes:
+    """Return the MinHash signature of a set of items, in the form that `read_signature` reads."""
     hashes = MinHash(PERMUTATIONS, permutations=_permutations(), scheme=_SCHEME)
-    hashes.update_batch([run.encode() for run in sorted(runs)])
+    hashes.update_batch(items)
     values: bytes = hashes.hashvalues.astype("<u4").tobytes()
     return values

@@ -32,6 +32,7 @@ from nextscale.jobs.ingest.sources.fetched import Link
 from nextscale.jobs.ingest.sources.listings.changed_files import has_changed, tolerate_changes
 from nextscale.jobs.ingest.sources.mapped.rows import iter_table
 from nextscale.jobs.ingest.sources.places import Root, root_of_part
+from nextscale.jobs.ingest.sources.readers.messages import parse_rendered_chat
 from nextscale.jobs.ingest.sources.selection.rows import RowSelector, cells_of, reject_left_out
 from nextscale.jobs.ingest.sources.settings import Listed, OneSource, Source, UrlSource, part_of
 from nextscale.jobs.ingest.sources.shards import Shard
@@ -134,7 +135,8 @@ def read_texts(
     source: Source, shard: Shard, max_bytes: int, wanted: frozenset[str] | None = None
 ) -> Iterator[TextRecord]:
     """Yield the text records of a shard; see `read_pictures`. `max_bytes` limits the size of each text."""
-    return _read(TextRecord, source, shard, max_bytes, wanted)
+    records = _read(TextRecord, source, shard, max_bytes, wanted)
+    return (parse_rendered_chat(record, max_bytes) for record in records)
 
 
 def read_pages(

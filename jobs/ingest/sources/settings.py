@@ -896,12 +896,6 @@ def is_fetched(source: Source) -> bool:
     return any(map(fetch_of, parts))
 
 
-def _has_messages(source: Source | None) -> bool:
-    """Return whether a source, or any part of it, holds text dialogues (`kind: messages`)."""
-    parts = source.parts.values() if isinstance(source, Mix) else (source,)
-    return any(isinstance(part, MessagesSource) for part in parts)
-
-
 def _plugins_of(source: Source) -> list[PluginSource]:
     """Return the plug-ins among a mix's parts, or the source itself if it is a plug-in."""
     parts = source.parts.values() if isinstance(source, Mix) else (source,)

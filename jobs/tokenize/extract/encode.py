@@ -36,6 +36,7 @@ from nextscale.jobs.tokenize.extract.codes import Codes, PictureEncoder, buckete
 from nextscale.jobs.tokenize.extract.contents import list_contents
 from nextscale.jobs.tokenize.extract.prepare import Picture, Prepared, Refusal, load, prepare
 from nextscale.jobs.tokenize.extract.settings import Views
+from nextscale.jobs.tokenize.extract.thoughts import encode_answer
 from nextscale.jobs.tokenize.extract.views import canvas
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.text import TextTokenizer
@@ -233,7 +234,8 @@ class Encoder:
         return with_selection_columns(row, document)
 
     def _text(self, text: str, loss: bool) -> SegmentTokens:
-        return SegmentTokens("text", loss, np.array(self.text.encode(text), np.uint32))
+        ids = encode_answer(text, self.text) if loss else self.text.encode(text)
+        return SegmentTokens("text", loss, np.array(ids, np.uint32))
 
     def _size(self, document: DocumentTokens) -> tuple[int, int]:
         """Return a document's number of sequence positions, and its number of allowed attention pairs."""

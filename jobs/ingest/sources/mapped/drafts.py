@@ -133,7 +133,8 @@ def draft_dialogue(row: TableRow, columns: DialogueColumns, *, null_is_text: boo
         turns, inline = parse_dialogue(value, len(listed), system)
     except ValueError as error:
         return draft.reject("no_dialogue", str(error))
-    if objection := find_objection({name: one for name, one in cells.items() if name not in columns.names()}):
+    others = {name: one for name, one in cells.items() if name not in columns.names()}
+    if objection := find_objection(others, turns):
         return draft.reject("no_dialogue", objection)
     if not listed and not inline:
         if other := next((name for name, value in cells.items() if holds_image(value)), None):

@@ -42,6 +42,18 @@ _IMAGE_TYPES = ("image", "image_url", "input_image")
 _IMAGE_KEYS = ("image", "image_url", "url", "path", "value")
 _OTHER_MEDIA = {"video": "video", "videos": "video", "audio": "sound", "audios": "sound"}
 _VERDICTS = ("label", "kto_tag")
+_TOOL_KEYS = ("tools", "functions")
+_CALL_KEYS = ("tool_calls", "function_call", "function_calls")
+_LOSS_KEYS = (
+    *("loss", "weight", "loss_weight", "loss_scale", "loss_mask", "step_loss_mask"),
+    *("train", "training", "trainable"),
+)
+"""The keys with which training tools weight an answer. An ordinary answer has 1 or true, or no value."""
+_MASK_KEYS = ("masked", "train_detail", "training_detail")
+"""The keys that exclude an answer, or parts of it, from the loss if they are set."""
+_THOUGHT_KEYS = ("reasoning_content", "reasoning", "thinking")
+_OBJECT_MARK = re.compile("<bbox>|<ref-object>")
+"""The pattern of the placeholders that ms-swift fills from a row's `objects`, differently for each model."""
 _LETTER = re.compile(r"\(?([A-Za-z])[).]?")
 _OTHER_MARK = re.compile(r"^<(?:video|audio)>|<(?:video|audio)>\Z")
 """The pattern for the mark of a video or a sound. Within a text, the same characters are an HTML tag."""
@@ -135,21 +147,25 @@ def validate_turns(turns: Sequence[Turn], pictures: int) -> tuple[str | None, st
 def parse_message(message: Any) -> tuple[Turn, list[Media | None]]:
     """Convert one chat message to a turn, and return the turn with an entry for each image part.
 
-    The entry is None if the part only marks the position of an image.
+    The entry is None if the part only marks the position of an image. Reasoning that has a key of its own
+    is put before the answer, in a `<think>` block.
 
     Raises:
-        ValueError: the message is not text and images from the system, the user or the assistant.
+        ValueError: the message is not text and images from the system, the user or the assistant, or it
+            is an answer that must not be learnt like any other.
     """
     if not isinstance(message, dict):
         raise ValueError("a message that is not an object")
     name = str(message.get("role") or message.get("from"))
     if name.lower() not in _ROLES:
         raise ValueError(f"a message with the role {name[:40]!r}")
-    if message.get("tool_calls") or message.get("function_call"):
+    if any(parse_nested(message.get(key)) for key in _CALL_KEYS):
         raise ValueError("a message calls a tool")
+    if any(parse_nested(message.get(key)) for key in _TOOL_KEYS):
+        raise ValueError("a message offers tools")
     role = _ROLES[name.lower()]
-    if role == "assistant" and 0 in (message.get("weight"), message.get("loss_weight")):
-        raise ValueError("an answer has weight 0, but all answers would be trained on")
+    if role == "assistant":
+        _require_full_loss(message)
     content = message.get("content") or message.get("value") or ""
     text, images = "", list[Media | None]()
     for part in content if isinstance(content, list) else [content]:
@@ -160,14 +176,39 @@ def parse_message(message: Any) -> tuple[Turn, list[Media | None]]:
             text += piece
         else:
             raise ValueError("a message with content other than text")
-    return Turn(role, text), images
+    return Turn(role, _prepend_thoughts(message, text) if role == "assistant" else text), images
 
 
-def find_objection(cells: Mapping[str, Any]) -> str | None:
+def _require_full_loss(answer: Mapping[str, Any]) -> None:
+    """Raise a `ValueError` if an answer is masked or weighted, which a document cannot express."""
+    marked = [key for key in _LOSS_KEYS if answer.get(key) not in (None, "", 1, "1", "true", "True")]
+    if key := next(iter(marked or filter(answer.get, _MASK_KEYS)), None):
+        raise ValueError(f"an answer has {key} {answer[key]!a:.40}, but all answers would be learnt alike")
+
+
+def _prepend_thoughts(answer: Mapping[str, Any], text: str) -> str:
+    """Return an answer's text after its reasoning, if the message has that in a separate key."""
+    key = next(filter(answer.get, _THOUGHT_KEYS), None)
+    if key is None or not text.strip():
+        return text
+    if not isinstance(thoughts := answer[key], str):
+        raise ValueError(f"an answer's {key} is not a text")
+    if not text.lstrip().startswith("<think>"):
+        return f"<think>\n{thoughts}\n</think>\n\n{text}" if thoughts.strip() else text
+    if thoughts.strip() not in text:
+        raise ValueError(f"an answer has both a <think> block and other reasoning in {key}")
+    return text
+
+
+def find_objection(cells: Mapping[str, Any], turns: Sequence[Turn]) -> str | None:
     """Return why a dialogue must not be trained on, judging by the other columns of its row, or None."""
     for name, noun in _OTHER_MEDIA.items():
         if parse_nested(cells.get(name)):
             return f"the dialogue is about a {noun}"
+    if tools := next((name for name in _TOOL_KEYS if parse_nested(cells.get(name))), None):
+        return f"it offers tools in {tools!r}"
+    if cells.get("objects") and any(_OBJECT_MARK.search(turn.text) for turn in turns):
+        return "its placeholders stand for the values in 'objects', which are not filled in"
     # Preference data marks a bad answer in this way, whereas a label of 0 may be a class.
     if bad := next((name for name in _VERDICTS if str(cells.get(name)).lower() == "false"), None):
         return f"its answer is marked as bad in {bad!r}"

@@ -26,6 +26,7 @@ from nextscale.jobs.ingest.sources.listings.listing import Listing
 from nextscale.jobs.ingest.sources.mapped.cells import parse_nested
 from nextscale.jobs.ingest.sources.mapped.rows import parquet_row
 from nextscale.jobs.ingest.sources.mapped.turns import find_objection, parse_message
+from nextscale.jobs.ingest.sources.readers.rendered_chats import split_rendered_chat
 from nextscale.jobs.ingest.sources.readers.texts import _SAMPLE_BYTES, _SAMPLE_LINES, _json_records, checked
 from nextscale.jobs.ingest.sources.settings import MessagesSource
 from nextscale.jobs.ingest.sources.shards import Shard
@@ -75,6 +76,24 @@ def read(
             row = parquet_row(number, place, scalars)
             found = TextRecord(place, reason=row.reason, detail=row.detail)
             yield found if row.reason else replace(record(place, row.cells), cells=row.cells)
+
+
+def parse_rendered_chat(record: TextRecord, max_bytes: int) -> TextRecord:
+    """Convert a text to which a chat template was applied back to a dialogue. Return other texts unchanged.
+
+    The model's own template is applied later, so that the model does not learn to spell the markers.
+    """
+    if isinstance(record, ChatRecord) or not record.text:
+        return record
+    try:
+        if (messages := split_rendered_chat(record.text)) is None:
+            return record
+    except ValueError as error:
+        return replace(record, text=None, reason="no_dialogue", detail=str(error))
+    found = _record(record.source, {"messages": messages}, MESSAGE_KEYS, max_bytes)
+    if not isinstance(found, ChatRecord):
+        return replace(record, text=None, reason=found.reason, detail=found.detail)
+    return ChatRecord(**vars(record) | {"text": found.text, "turns": found.turns})
 
 
 def _keys(source: MessagesSource) -> tuple[str, ...]:
@@ -146,7 +165,7 @@ def _turns(fields: Mapping[str, Any], keys: Sequence[str]) -> tuple[Turn, ...]:
 
 def _require_only_text(fields: Mapping[str, Any], turns: Sequence[Turn]) -> None:
     """Raise a `ValueError` if the turns would lose an image, a video or a sound, or are marked as bad."""
-    if objection := find_objection(fields):
+    if objection := find_objection(fields, turns):
         raise ValueError(objection)
     if named := next((name for name in _IMAGE_KEYS if parse_nested(fields.get(name))), None):
         raise ValueError(f"it has an image in {named!r}; the family understanding reads such dialogues")

@@ -8,7 +8,8 @@ import pytest
 from support import iter_documents
 from tests.published import SMOLLM
 from text_curation import Curation
-from transformers import AutoTokenizer
+from tokenizers import Tokenizer
+from transformers import AutoTokenizer, PreTrainedTokenizerFast
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files.storage import file_info
@@ -23,6 +24,7 @@ from nextscale.jobs.ingest.sources.settings import MessagesSource, Mix, TextJson
 from nextscale.jobs.ingest.sources.survey.contents import contents_of
 from nextscale.jobs.tokenize.extract.encode import Encoder
 from nextscale.model.hub import local_folder
+from nextscale.model.text import BUILTIN_FILE
 
 SYSTEM, USER, ASSISTANT = ("system", "Be brief."), ("user", "2 + 2?"), ("assistant", "4")
 TURNS = [SYSTEM, USER, ASSISTANT, ("user", "Is it 4?"), ("assistant", "Yes, it is.")]
@@ -30,6 +32,10 @@ TURNS = [SYSTEM, USER, ASSISTANT, ("user", "Is it 4?"), ("assistant", "Yes, it i
 
 def chat(*turns, **more):
     return {"messages": [{"role": role, "content": text} for role, text in turns], **more}
+
+
+def answered(**keys):
+    return {"messages": [*chat(SYSTEM, USER)["messages"], {"role": "assistant", "content": "4", **keys}]}
 
 
 def write(folder, *rows):
@@ -51,6 +57,8 @@ def turns_of(record):
     "row",
     [
         chat(SYSTEM, USER, ASSISTANT),
+        answered(loss=True, weight=1.0, masked=False, train=None, reasoning_content=""),
+        chat(SYSTEM, USER, ASSISTANT, tools="[]", objects=["a dog"]),
         chat(("developer", "Be brief."), USER, ASSISTANT, ("user", "Thanks.")),
         chat(("system", ""), USER, ASSISTANT, system_prompt="Be brief."),
         chat(SYSTEM, USER, ASSISTANT, system="Be brief."),
@@ -81,6 +89,12 @@ def test_the_usual_forms_give_the_same_turns(row, tmp_path):
         (chat(("user", [{"type": "image_url"}]), ASSISTANT), "content other than text"),
         ({"messages": [{"role": "assistant", "tool_calls": [{}]}]}, "calls a tool"),
         ({"messages": [{"role": "assistant", "content": "5", "weight": 0}]}, "weight 0"),
+        (answered(loss=False), "loss False"),
+        (answered(train=False), "train False"),
+        (answered(masked=True), "masked True"),
+        (answered(reasoning=[1]), "not a text"),
+        (chat(USER, ASSISTANT, tools='[{"name": "add"}]'), "offers tools"),
+        (chat(USER, ("assistant", "<bbox>"), objects={"bbox": [[1, 2, 3, 4]]}), "'objects'"),
     ],
 )
 def test_what_cannot_be_learnt_as_meant_is_rejected(row, why, tmp_path):
@@ -118,6 +132,59 @@ def test_curation_keeps_short_dialogues_that_share_a_system_prompt(tmp_path):
         ((prompt[1], False), (question, False), (answer, True))
         for question, answer in (("2 + 2?", "4"), ("A colour?", "Red."))
     }
+
+
+@pytest.mark.parametrize(
+    "rendered",
+    [
+        "<|im_start|>system\nBe brief.<|im_end|>\n<|im_start|>user\n2 + 2?<|im_end|>\n"
+        "<|im_start|>assistant\n4<|im_end|>\n",
+        "<s>[INST] <<SYS>>\nBe brief.\n<</SYS>>\n\n2 + 2? [/INST] 4 </s>",
+        "<|system|>\nBe brief.</s>\n<|user|>\n2 + 2?</s>\n<|assistant|>\n4</s>",
+        "<|begin_of_text|>"
+        + "".join(
+            f"<|start_header_id|>{who}<|end_header_id|>\n\n{said}<|eot_id|>" for who, said in TURNS[:3]
+        ),
+    ],
+)
+def test_a_rendered_chat_in_a_corpus_is_a_dialogue(rendered, tmp_path):
+    texts = [rendered, f"{rendered} And more.", f"A chat looks like this: {rendered}"]
+    source = TextJsonlSource(uri=write(tmp_path, *({"text": one} for one in texts)))
+    whole, broken, quoted = read_texts(source, list_shards("text", source)[0], 1000)
+    assert turns_of(whole) == TURNS[:3]
+    assert (broken.reason, quoted.text) == ("no_dialogue", texts[2])
+
+
+@pytest.mark.usefixtures("ray_session")
+def test_dialogues_are_compared_by_what_they_do_not_share(tmp_path):
+    rules, passage, story = (" ".join(f"This is {one} number {n}." for n in range(60)) for one in "abc")
+    rows = [chat(("user", f"{rules} Review {n}."), ("assistant", "good")) for n in range(5)]
+    rows += [chat(("user", f"{passage} Say {one}."), ("assistant", one)) for one in ("yes", "no")]
+    rows += [chat(("user", f"{story} Is that {one}?"), ASSISTANT) for one in ("all", "it")]
+    source = MessagesSource(uri=write(tmp_path / "chats", *rows))
+    catalogue = read_catalogue(str(Curation(tmp_path / "out", source).run(workers=1)))
+    assert catalogue["reason"].to_pylist() == [*[None] * 8, "near_duplicate"]
+
+
+def test_reasoning_is_learnt_in_one_block_of_the_models_own_tokens(tmp_path):
+    tokens = Tokenizer.from_file(str(BUILTIN_FILE))
+    tokens.add_special_tokens(["<head>", "<eot>"])
+    tokens.add_tokens(["<think>", "</think>"])
+    template = (
+        "{% for m in messages %}<head>{{ m.role }}\n{% if loop.last %}<think>\n{{ m.reasoning_content }}\n"
+        "</think>\n\n{% endif %}{{ m.content }}<eot>{% endfor %}"
+    )
+    theirs = PreTrainedTokenizerFast(tokenizer_object=tokens, eos_token="<eot>", chat_template=template)
+    theirs.save_pretrained(tmp_path / "lm")
+    text, rows = load_text(str(tmp_path / "lm")), [answered(reasoning_content="Count."), answered()]
+    learnt = []
+    for row, record in zip(rows, read(write(tmp_path / "chats", *rows)), strict=True):
+        _, marked = tokens_of(turns_of(record), text)
+        assert [*ids_of(marked), text.end_id] == theirs.apply_chat_template(
+            row["messages"], return_dict=False
+        )
+        learnt.append(theirs.decode(ids_of(marked, only_learnt=True)))
+    assert learnt == ["<think>\nCount.\n</think>\n\n4", "4"]
 
 
 def tokens_of(turns, text):
