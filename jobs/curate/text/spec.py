@@ -26,5 +26,5 @@ SPEC = FamilySpec(
     default_weight=None,
     reserved_names="opening characters words word_length symbols alphabetic stop_words bullet_lines "
     "ellipsis_lines repeated_lines top_phrase signature drop short long few_words not_words "
-    "no_stop_words bullets ellipses repeated_phrase turns",
+    "no_stop_words bullets ellipses repeated_phrase turns sentence_hashes",
 )

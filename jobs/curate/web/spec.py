@@ -27,5 +27,5 @@ SPEC = FamilySpec(
     "bullet_lines ellipsis_lines repeated_lines top_phrase signature short long few_words not_words "
     "no_stop_words bullets ellipses repeated_phrase text_bytes navigation_characters pictures lost_images "
     "image_thumbnails image_measures embedded_images page_text dropped_images pieces page parents text_start "
-    "content_hash no_image only_text turns drop dropped_markup",
+    "content_hash no_image only_text turns drop dropped_markup sentence_hashes",
 )
