@@ -4,18 +4,23 @@ from __future__ import annotations
 
 import codecs
 import re
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 
-from nextscale.infra.files.code_pages import guess_code_page, is_western
-
-_MARKS = {
-    codecs.BOM_UTF32_LE: "utf-32",  # This must come first, as it starts with the UTF-16 mark.
-    codecs.BOM_UTF32_BE: "utf-32",
-    codecs.BOM_UTF16_LE: "utf-16",
-    codecs.BOM_UTF16_BE: "utf-16",
-}
+_WIDE = ("utf-16", "utf-16-le", "utf-16-be", "utf-32")
+_WINDOWS = tuple(f"cp{number}" for number in (*range(1250, 1258), 874, 932, 949))
+_CODE_PAGES = (*_WINDOWS, "gb18030", "big5", "koi8-r", "mac-roman")
+"""The code pages that are considered. Each further one would make short texts more ambiguous."""
 _LINE_END = re.compile(r"\r*\n|\r")
+
+
+def detect_encoding(data: bytes, candidates: Sequence[str]) -> str:
+    """Return the likeliest codec among `candidates`, or `utf-8` if the data is UTF-8 or fits none of them."""
+    import chardet  # Few files need it, and the import would slow down every command.
+
+    allowed = ("utf-8", *candidates)
+    found = chardet.detect(data, include_encodings=allowed, no_match_encoding="utf-8", compat_names=False)
+    return found["encoding"] or "utf-8"
 
 
 def decode_text(data: bytes) -> str:
@@ -28,17 +33,17 @@ def decode_text(data: bytes) -> str:
 
 
 def decode_file(data: bytes) -> str:
-    """Decode a text file as UTF-8, UTF-16 or UTF-32, or else in a legacy code page that can be detected.
+    """Decode a text file as UTF-8, UTF-16 or UTF-32, or else in its likeliest legacy code page.
 
     Raises:
-        UnicodeDecodeError: the encoding cannot be detected. `start` is the offset of the first bad line.
+        UnicodeDecodeError: no encoding fits. `start` is the offset of the first bad line.
     """
     if wide_encoding(data):
         return decode_text(data)
     with suppress(UnicodeDecodeError):
         return decode_text(data)
-    decode, lines = line_decoder(data), []
     offset = len(codecs.BOM_UTF8) if data.startswith(codecs.BOM_UTF8) else 0
+    decode, lines = line_decoder(data[offset:]), []
     for line in data[offset:].splitlines(keepends=True):
         if (text := decode(line)) is None:
             reason = "not UTF-8, and the encoding cannot be detected"
@@ -55,35 +60,31 @@ def split_lines(text: str) -> list[str]:
 
 def wide_encoding(head: bytes) -> str | None:
     """Return the codec name if a file's first bytes show that it is UTF-16 or UTF-32, and otherwise None."""
-    if marked := next((codec for mark, codec in _MARKS.items() if head.startswith(mark)), None):
-        return marked
-    # Without a byte order mark, UTF-16 is recognised by Latin letters, in which every other byte is zero.
-    sample = head[:1024]
-    even, odd = sample[::2].count(0), sample[1::2].count(0)
-    if max(even, odd) >= max(2, len(sample) // 4) and min(even, odd) <= len(sample) // 32:
-        return "utf-16-le" if odd > even else "utf-16-be"
-    return None
+    if b"\0" not in head[:1024] and not head.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
+        return None
+    return found if (found := detect_encoding(head[:1024], _WIDE)) in _WIDE else None
 
 
 def line_decoder(head: bytes) -> Callable[[bytes], str | None]:
     """Detect a file's encoding from its first bytes, and return a function that decodes one line of it.
 
-    The function returns None for a line that it cannot decode. Lines are decoded one by one, because files
-    that were joined or edited on two systems mix encodings.
+    The function returns None for a line that it cannot decode. Lines are decoded one by one, because one
+    foreign line must not turn the UTF-8 around it into mojibake.
     """
-    lines = [line for line in head.splitlines() if not line.isascii()]
-    legacy = [line for line in lines if _try_decode(line, "utf-8") is None]
-    mostly_western = 2 * sum(map(is_western, legacy)) >= len(legacy)
-    code_page = guess_code_page(b"\n".join(legacy)) if legacy else None
-    # A short line in another code page can be valid UTF-8 by chance.
-    first = code_page if code_page and code_page != "cp1252" and len(legacy) > 0.9 * len(lines) else "utf-8"
+    lines = head.splitlines(keepends=True)
+    # ASCII lines stay in the sample, because they show the language.
+    sample = [line for line in lines if line.isascii() or _try_decode(line, "utf-8") is None]
+    legacy = sum(not line.isascii() for line in sample)
+    code_page = detect_encoding(b"".join(sample), _CODE_PAGES) if legacy else None
+    # A short line in a code page can be valid UTF-8 by chance.
+    first = code_page if code_page and legacy > 9 * (len(lines) - len(sample)) else "utf-8"
 
     def decode(line: bytes) -> str | None:
         if (text := _try_decode(line, first)) is not None:
             return text
-        if code_page not in (None, "cp1252"):
-            return _try_decode(line, "utf-8") or _try_decode(line, code_page)
-        return line.decode("cp1252") if mostly_western and is_western(line) else None
+        return _try_decode(line, "utf-8") or _try_decode(
+            line, code_page or detect_encoding(line, _CODE_PAGES)
+        )
 
     return decode
 

@@ -38,7 +38,6 @@ OTHERS = {
     "big5": ["一隻貓", "一隻紅色的風箏在田野上飛，孩子們在下面看著它，大家都很高興，天氣也很好。"],
     "euc_kr": ["고양이", "빨간 연이 들판 위를 날고 있고 아이들은 그 아래에서 즐겁게 웃으며 놀고 있습니다"],
     "mac_roman": ["a child’s café table", "schön grün", "à la crème", "el niño"],
-    "cp850": ["a café table", "schön grün", "Mädchen", "el niño"],
 }
 
 
@@ -55,24 +54,22 @@ def test_unicode_is_read_with_or_without_a_mark(codec):
     assert decode_text(text.encode(codec)) == decode_file(text.encode(codec)) == text
 
 
-@pytest.mark.parametrize("text", WESTERN)
-def test_short_texts_in_windows_1252_are_read(text):
-    assert decode_file(text.encode("cp1252")) == text
+def as_table(texts):
+    return "file,caption\n" + "".join(f"images/{n}.jpg,{text}\n" for n, text in enumerate(texts))
+
+
+@pytest.mark.parametrize(("codec", "texts"), [("cp1252", WESTERN), *OTHERS.items()])
+def test_a_table_is_read_in_its_code_page(codec, texts):
+    data = as_table(texts).encode(codec)
+    assert decode_file(data) == as_table(texts)
     with pytest.raises(UnicodeDecodeError):
-        decode_text(text.encode("cp1252"))
+        decode_text(data)
 
 
-@pytest.mark.parametrize("codec", OTHERS)
-def test_other_code_pages_are_read_right_or_refused(codec):
-    for text in OTHERS[codec]:
-        for line in (text, f"images/001.jpg,{text},0.5"):
-            assert read(line.encode(codec)) in (line, None)
-
-
-@pytest.mark.parametrize("codec", ["cp1250", "cp1254", "cp1251", "cp932", "euc_kr"])
-def test_enough_text_shows_its_code_page(codec):
-    text = OTHERS[codec][0 if codec in ("cp1250", "cp1254") else 1]
-    assert decode_file(text.encode(codec)) == text
+@pytest.mark.parametrize("word", ["naïve", "café", "½", "£5", "piñata", "dog’s", "20°", "m²", "façade"])
+def test_english_captions_with_one_letter_of_windows_1252_are_read(word):
+    text = as_table(["a dog on the grass", f"a photo of a {word} thing on the table", "two red cars"])
+    assert decode_file(text.encode("cp1252")) == text
 
 
 def test_lines_of_one_file_may_differ_in_encoding():

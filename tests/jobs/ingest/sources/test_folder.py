@@ -122,7 +122,7 @@ def test_captions_are_read_as_editors_save_them(tmp_path: Path, encoding: str) -
 
 def test_captions_that_cannot_be_used_say_why(tmp_path: Path) -> None:
     long = b"x" * (MAX_CAPTION_BYTES + 1)
-    write(tmp_path, {"a.jpg": b"A", "a.txt": b"\xea\xee\xf2", "b.jpg": b"B", "b.txt": long})
+    write(tmp_path, {"a.jpg": b"A", "a.txt": b"\xea\x01\x02", "b.jpg": b"B", "b.txt": long})
     assert [(r.caption, r.caption_problem) for r in records(tmp_path)] == [
         (None, "caption_not_utf8"),
         (None, "caption_long"),

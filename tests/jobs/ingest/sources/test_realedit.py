@@ -77,7 +77,11 @@ def test_a_record_that_is_no_readable_edit_says_why(tmp_path: Path, row: str, re
 
 
 def test_text_that_is_not_utf8_is_none(tmp_path: Path) -> None:
-    write(tmp_path, HEADER.encode() + b"a.png,\xea\xee\xf2,b.png\n\xea\xee\xf2.png,ok,b.png\n", PICTURES)
+    write(
+        tmp_path,
+        HEADER.encode() + b"a.png,\xea\x01\x02\x03\x04,b.png\n\xea\x01\x02\x03\x04.png,ok,b.png\n",
+        PICTURES,
+    )
     first, second = records(tmp_path)
     assert (first.instruction, first.output) == (None, b"B")
     assert (second.reason, (second.detail or "").isascii()) == ("bad_path", True)

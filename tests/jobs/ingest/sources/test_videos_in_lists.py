@@ -142,7 +142,7 @@ def test_shards_have_their_rows_and_their_videos(tmp_path: Path) -> None:
 
 def test_damage_costs_the_damaged_rows_only(tmp_path: Path) -> None:
     good = table([row("a")]).removeprefix(table([]))
-    not_text = good.replace(b",x,", b",\xff,")
+    not_text = good.replace(b",x,", b",\xff" + b"\x01" * 20 + b",")
     open_quote = b'"a_0,' + b"z" * (1 << 20) + b"\n"
     (tmp_path / "list.csv").write_bytes(table([]) + good + b"a,b\n\n" + not_text + open_quote + good)
     (tmp_path / "a.mp4").write_bytes(b"A")
