@@ -19,6 +19,8 @@ LIMITS = {
         "bytes of a caption file": f"{_SOURCES}:MAX_CAPTION_BYTES",
         "bytes of a row of a CSV file": f"{_SOURCES}.text_files.csv_rows:MAX_ROW_BYTES",
         "lines of a row of a CSV file": f"{_SOURCES}.text_files.csv_rows:MAX_ROW_LINES",
+        "levels of nesting in a JSON row": f"{_SOURCES}.table_reader:MAX_DEPTH",
+        "bytes of a workbook, unpacked": f"{_SOURCES}.text_files.workbooks:MAX_WORKBOOK_BYTES",
         "bytes of an element of a JSON array": f"{_SOURCES}.text_files.json_array:MAX_ELEMENT_BYTES",
         "images of an edit": f"{_SOURCES}.readers.edit_files:MAX_PICTURES",
         "pixels of a video's frame": "jobs.common.media.videos:MAX_PIXELS",

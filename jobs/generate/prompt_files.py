@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import io
-import json
 import re
 from collections.abc import Iterator
 from pathlib import Path
@@ -13,13 +12,15 @@ from nextscale.infra.errors import UserError, one_line
 from nextscale.infra.files.text import decode_file, split_lines
 from nextscale.jobs.ingest.sources import is_text
 from nextscale.jobs.ingest.sources.files import DAMAGE
+from nextscale.jobs.ingest.sources.table_reader import iter_table
+from nextscale.jobs.ingest.sources.tabular.columnar import is_columnar
 from nextscale.jobs.ingest.sources.tabular.columns import column_key, format_columns
 from nextscale.jobs.ingest.sources.text_files.delimited import is_table, open_table
-from nextscale.jobs.ingest.sources.text_files.json_lines import is_json, iter_lines
+from nextscale.jobs.ingest.sources.text_files.json_lines import is_json
 from nextscale.jobs.ingest.sources.text_files.lines import Opener, open_content, require_text
+from nextscale.jobs.ingest.sources.text_files.workbooks import is_workbook
 
 MAX_BYTES = 1 << 30
-MAX_DEPTH = 100
 
 _COLUMNS = ("prompt", "prompts", "caption", "text")
 _NUMBER = re.compile(r"[-+.\d\s]*\d\s*")
@@ -41,6 +42,8 @@ def read_prompt_file(path: Path) -> list[tuple[str, str | dict[str, Any]]]:
         def opener(_uri: str) -> io.BytesIO:
             return io.BytesIO(data)
 
+        if is_columnar(path.name):
+            return list(_records(str(path), opener))
         with open_content(str(path), 0, opener) as stream:
             content = stream.read(MAX_BYTES + 1)
         if len(content) > MAX_BYTES:
@@ -68,37 +71,16 @@ def _lines(file: str, content: bytes) -> Iterator[tuple[str, str]]:
 
 
 def _records(file: str, opener: Opener) -> Iterator[tuple[str, dict[str, Any]]]:
-    for number, line in enumerate(iter_lines(file, MAX_BYTES, opener), 1):
-        if not line:
-            continue
-        place, too_deep = f"{file}:{number}", f"nested more than {MAX_DEPTH} levels deep"
-        try:
-            # Tools that export tables write NaN for empty cells.
-            record = json.loads(line, parse_constant=lambda _: None)
-        except RecursionError:
-            raise UserError(too_deep, place, _FIX) from None
-        except UnicodeDecodeError as error:
-            raise UserError(_NOT_UTF8, place, "Save it as UTF-8") from error
-        except ValueError as error:
-            start = line[:60].decode("utf-8", "replace")
-            raise UserError(f"{one_line(error)}, so this is not JSON: {start!a}", place, _FIX) from error
-        if not isinstance(record, dict):
-            raise UserError('expected {"prompt": ...}', place, _FIX)
-        if _is_too_deep(record):
-            raise UserError(too_deep, place, _FIX)
+    for row in iter_table(file, by_line=True, max_row_bytes=MAX_BYTES, opener=opener):
+        place, record = f"{file}:{row.start + 1}", row.cells
+        if row.reason in ("damaged", "not_parquet"):
+            raise UserError(f"cannot read the prompts ({row.detail})", file, "Check the file")
+        if row.reason:
+            raise UserError(str(row.detail) if row.value is None else 'expected {"prompt": ...}', place, _FIX)
         spelled = next(
             (key for key in record if column_key(key) == "prompt" and "prompt" not in record), None
         )
         yield place, {"prompt" if key == spelled else key: value for key, value in record.items()}
-
-
-def _is_too_deep(record: dict[str, Any]) -> bool:
-    level: list[Any] = [record]
-    for _ in range(MAX_DEPTH):
-        values = (one.values() if isinstance(one, dict) else one for one in level)
-        if not (level := [one for some in values for one in some if isinstance(one, dict | list)]):
-            return False
-    return True
 
 
 def _rows(file: str, opener: Opener) -> list[tuple[str, dict[str, Any]]] | None:
@@ -114,7 +96,7 @@ def _rows(file: str, opener: Opener) -> list[tuple[str, dict[str, Any]]] | None:
             all(_NUMBER.fullmatch(one.get(name, "")) for one in values) for name in table.columns if values
         )
         has_header = len(table.columns) > 1 and table.has_header and not any(row.problem for row in rows)
-        if has_header or has_numbers:
+        if has_header or has_numbers or (rows and is_workbook(file)):
             names = table.columns if table.has_header else rows[0].cells.values()
             fix = "Name the prompts' column `prompt`, or use the extension .txt for one prompt per line"
             raise UserError(f"no column 'prompt' among {format_columns(names)}", file, fix)

@@ -20,6 +20,7 @@ from nextscale.jobs.generate import output_files
 from nextscale.jobs.generate.prompt_files import read_prompt_file
 from nextscale.jobs.ingest.sources.mapped.cells import parse_nested
 from nextscale.jobs.ingest.sources.settings import EditTask
+from nextscale.jobs.ingest.sources.tabular.columnar import is_columnar
 from nextscale.jobs.ingest.sources.text_files.delimited import is_table
 from nextscale.jobs.ingest.sources.text_files.json_lines import is_json
 from nextscale.jobs.reinforce.captions import choose_captions, choose_classes
@@ -188,7 +189,9 @@ _LIST_KEYS = ("include", "exclude", "images")
 def _read_file(path: Path) -> list[Prompt]:
     file = path / "prompts.jsonl" if path.is_dir() else path
     fix = "Set reinforcement.prompts.path to a .txt, .jsonl or .csv file with one prompt per line"
-    if not (".txt" in file.name.lower() or is_json(file.name) or is_table(file.name)):
+    if not (
+        ".txt" in file.name.lower() or is_json(file.name) or is_table(file.name) or is_columnar(file.name)
+    ):
         raise UserError("not a file of prompts", str(file), fix)
     prompts = []
     for place, entry in read_prompt_file(file):

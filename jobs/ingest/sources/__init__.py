@@ -7,7 +7,8 @@ Read `read.py` first, which chooses the *reader* module for each kind of source 
 - `pages` reads web pages, from Markdown and HTML files or from published tables.
 - `selection` chooses files and rows, and finds a dataset's splits.
 - `listings` records the listed files, and `survey` accounts for all files and suggests settings.
-- `layouts`, `tabular` and `text_files` parse folders and archives, tables, and text formats.
+- `layouts` parses folders and archives.
+- `table_reader.py` reads the rows of every table, on the parsers in `tabular` and `text_files`.
 
 The terms are these:
 

@@ -61,7 +61,7 @@ from nextscale.jobs.ingest.sources.survey.tree import Tree
 
 VERSION = "2"
 
-READERS_VERSION = 2
+READERS_VERSION = 3
 """The version of the code that lists files. Raise it if a reader lists any unchanged source differently.
 
 It enters no fingerprint. A reader must still read the shards that its older versions have listed.

@@ -37,10 +37,10 @@ CAPTIONS = ("txt", "caption", "text")
 """The file extensions of caption files, in order of precedence."""
 
 DATA = frozenset({
-    *CAPTIONS, "arrow", "ass", "cfg", "cls", "css", "csv", "db", "h5", "htm", "html", "idx", "index", "ini",
-    "ipynb", "js", "json", "jsonl", "log", "md", "md5", "npy", "npz", "parquet", "pdf", "pickle", "pkl", "pt",
-    "pth", "py", "pyc", "rst", "safetensors", "sh", "sha256", "sqlite", "srt", "tsv", "url", "vtt", "xml",
-    "xmp", "yaml", "yml",
+    *CAPTIONS, "arrow", "ass", "cfg", "cls", "css", "csv", "db", "feather", "h5", "htm", "html", "idx",
+    "index", "ini", "ipynb", "js", "json", "jsonl", "log", "md", "md5", "npy", "npz", "parquet", "pdf",
+    "pickle", "pkl", "pt", "pth", "py", "pyc", "rst", "safetensors", "sh", "sha256", "sqlite", "srt", "tsv",
+    "url", "vtt", "xlsm", "xlsx", "xml", "xmp", "yaml", "yml",
 })
 """The extensions of non-media files that lie next to media: texts, subtitles, tables, tensors and programs.
 """

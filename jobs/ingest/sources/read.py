@@ -30,12 +30,12 @@ from nextscale.jobs.ingest.sources import settings as kinds
 from nextscale.jobs.ingest.sources.caption_marks import remove_marks
 from nextscale.jobs.ingest.sources.fetched import Link
 from nextscale.jobs.ingest.sources.listings.changed_files import has_changed, tolerate_changes
-from nextscale.jobs.ingest.sources.mapped.rows import iter_table
 from nextscale.jobs.ingest.sources.places import Root, root_of_part
 from nextscale.jobs.ingest.sources.readers.messages import parse_rendered_chat
 from nextscale.jobs.ingest.sources.selection.rows import RowSelector, cells_of, reject_left_out
 from nextscale.jobs.ingest.sources.settings import Listed, OneSource, Source, UrlSource, part_of
 from nextscale.jobs.ingest.sources.shards import Shard
+from nextscale.jobs.ingest.sources.table_reader import iter_table
 
 _MODULES: dict[str, type[Any] | tuple[type[Any], ...]] = {
     "ingest.sources.readers.videos": (kinds.VideoFolderSource, kinds.VideoWebDatasetSource),
@@ -185,7 +185,7 @@ def read_located_links(source: OneSource, shard: Shard) -> Iterator[Link]:
 def sample_cells(source: Listed, shard: Shard) -> Iterator[Mapping[str, Any]]:
     """Yield the columns of a shard's first rows, as the conditions of the source's `where` see them."""
     if isinstance(source, kinds.TableSource):
-        rows = iter_table(shard.files[0], shard.start, with_bytes=False)
+        rows = iter_table(shard.files[0].uri, shard.start, with_bytes=False)
         return (row.cells for row in islice(rows, SAMPLE_ROWS))
     reader = cast(Any, reader_of(cast(OneSource, source)))
     records = (

@@ -59,12 +59,12 @@ def read_correction_table(path: str) -> list[Row]:
     Raises:
         UserError: the file is missing, is no table, or has a malformed row.
     """
-    from nextscale.jobs.ingest.sources.mapped.rows import is_any_table, iter_table
+    from nextscale.jobs.ingest.sources.table_reader import is_any_table, iter_table
 
     file = storage.file_info(storage.absolute(path))
     if not is_any_table(file):
-        raise UserError("is not a table", path, "Use a CSV, JSON Lines, JSON or Parquet file")
-    rows = list(iter_table(file, expected=("record",)))
+        raise UserError("is not a table", path, "Use a CSV, .xlsx, JSON Lines, JSON or Parquet file")
+    rows = list(iter_table(file.uri, expected=("record",)))
     for number, row in enumerate(rows, 1):
         if row.reason:
             raise UserError(f"row {number} is malformed: {row.detail or row.reason}", path, "Correct it")

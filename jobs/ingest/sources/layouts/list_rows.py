@@ -8,8 +8,7 @@ import re
 from collections import defaultdict
 from collections.abc import Iterator
 from dataclasses import dataclass
-from itertools import repeat
-from typing import IO, Any
+from typing import Any
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -19,24 +18,26 @@ from nextscale.infra.files.git_lfs import POINTER
 from nextscale.infra.files.storage import FileInfo
 from nextscale.infra.files.text import decode_file
 from nextscale.jobs.ingest.sources import MAX_CAPTION_BYTES
-from nextscale.jobs.ingest.sources.files import DAMAGE, why_damaged
+from nextscale.jobs.ingest.sources.files import DAMAGE, UNREADABLE, why_damaged
 from nextscale.jobs.ingest.sources.layouts.zips import DamagedZipError, name_in_archive, read_file
 from nextscale.jobs.ingest.sources.names import split
+from nextscale.jobs.ingest.sources.table_reader import is_any_table, iter_table
+from nextscale.jobs.ingest.sources.tabular.arrow_files import is_arrow, open_arrow
+from nextscale.jobs.ingest.sources.tabular.columnar import is_columnar
 from nextscale.jobs.ingest.sources.tabular.list_columns import KNOWN_NAMES
-from nextscale.jobs.ingest.sources.tabular.tables import parquet_files
-from nextscale.jobs.ingest.sources.tabular.values import holds_pictures, plain
-from nextscale.jobs.ingest.sources.text_files.delimited import is_table, open_table
-from nextscale.jobs.ingest.sources.text_files.json_lines import is_json, iter_lines
+from nextscale.jobs.ingest.sources.tabular.values import holds_pictures
+from nextscale.jobs.ingest.sources.text_files.delimited import is_table
+from nextscale.jobs.ingest.sources.text_files.json_lines import is_json
 from nextscale.jobs.ingest.sources.text_files.lines import Opener, open_content, read_head
+from nextscale.jobs.ingest.sources.text_files.workbooks import is_workbook
 
 MAX_WHOLE_BYTES = 512 << 20
 """The maximum size of a list that must be loaded whole: a JSON object, or a member of a zip file."""
 
 _ROW_BYTES = 4 * MAX_CAPTION_BYTES
-_MAX_LOST_ROWS = 1 << 20
-"""The maximum number of lost rows reported per Parquet row group. A damaged group may declare any number."""
 
 _NO_TEXT = (b"PK\3\4", b"\xd0\xcf\x11\xe0", b"PAR1")
+_PLAIN_JSON = re.compile(r"\.json(\.\w+)?\Z", re.IGNORECASE)
 _STREAMED = re.compile(rb"(\xef\xbb\xbf)?\s*\[\s*\{")
 _LINES = re.compile(rb"(\xef\xbb\xbf)?\s*\{[^\r\n]*\}\s*[\r\n]\s*\{")
 _NUMBER = re.compile(r"-?(0|[1-9]\d{0,14})(\.\d{1,20})?([eE][-+]\d\d?)?", re.ASCII)
@@ -56,8 +57,8 @@ LFS_POINTER = Broken("git_lfs_pointer", "only a Git LFS pointer")
 
 
 def may_be_list(file: FileInfo) -> bool:
-    """Return whether a file's extension is that of a list: a delimited table, `.txt`, JSON or Parquet."""
-    return has_text_cells(file) or is_json(file.uri) or bool(parquet_files([file]))
+    """Return whether a file's extension is that of a list: a table in any format, or `.txt`."""
+    return is_any_table(file) or has_text_cells(file)
 
 
 def has_text_cells(file: FileInfo) -> bool:
@@ -87,38 +88,43 @@ def iter_list(file: FileInfo) -> Iterator[Row | Broken]:
             yield Broken("damaged", str(error))
             return
         opener = lambda _uri: io.BytesIO(data)  # noqa: E731
-    head = read_head(file.uri, opener)
+    try:
+        yield from _read_list(file, opener)
+    except DAMAGE as error:
+        yield Broken("damaged", why_damaged(error, "from here on"))
+
+
+def _read_list(file: FileInfo, opener: Opener) -> Iterator[Row | Broken]:
+    head = b"" if is_workbook(file.uri) else read_head(file.uri, opener)
     if head.startswith(POINTER):
         yield LFS_POINTER
-    elif is_json(file.uri):
-        yield from _json(file.uri, head, opener)
-    elif not has_text_cells(file):
-        with opener(file.uri) as stream:
-            yield from _parquet(stream)
-    elif head.startswith(_NO_TEXT):
+    elif (
+        is_json(file.uri)
+        and _PLAIN_JSON.search(file.uri)
+        and not (_STREAMED.match(head) or _LINES.match(head))
+    ):
+        yield from _whole_json(file.uri, opener)
+    elif has_text_cells(file) and head.startswith(_NO_TEXT):
         yield Broken("not_csv", "a workbook or another binary file, not a text table")
-    else:
-        for row in open_table(file.uri, KNOWN_NAMES, opener).rows():
-            yield Broken(row.reason, row.problem or "") if row.reason else dict(row.cells)
+    elif not (is_columnar(file.uri) and _holds_images(file.uri, opener)):
+        for row in iter_table(file.uri, expected=KNOWN_NAMES, max_row_bytes=_ROW_BYTES, opener=opener):
+            if row.value is not None:
+                yield _as_row(row.value)
+            else:
+                yield Broken(row.reason, row.detail or "") if row.reason else dict(row.cells)
 
 
-def _parquet(stream: IO[bytes]) -> Iterator[Row | Broken]:
+def _holds_images(uri: str, opener: Opener) -> bool:
+    """Return whether a Parquet or Arrow file has a column of images. A damaged file has none."""
     try:
-        table = pq.ParquetFile(stream)
-        if any(holds_pictures(field.type) and _is_large(table, field) for field in table.schema_arrow):
-            return
-    except Exception as error:
-        yield Broken("not_parquet", why_damaged(error, "as a table"))
-        return
-    for group in range(table.num_row_groups):
-        left = table.metadata.row_group(group).num_rows
-        try:
-            for batch in table.iter_batches(1024, [group], use_threads=False):
-                yield from _plain_rows(batch)
-                left -= len(batch)
-        except Exception as error:
-            lost = Broken("not_parquet", why_damaged(error, f"in row group {group}"))
-            yield from repeat(lost, min(left, _MAX_LOST_ROWS))
+        with opener(uri) as stream:
+            if is_arrow(uri):
+                return any(holds_pictures(field.type) for field in open_arrow(stream)[0])
+            table = pq.ParquetFile(stream)
+            return any(holds_pictures(field.type) and _is_large(table, field) for field in table.schema_arrow)
+    except UNREADABLE as error:
+        why_damaged(error, "")
+        return False
 
 
 def _is_large(table: pq.ParquetFile, field: pa.Field) -> bool:
@@ -132,38 +138,6 @@ def _is_large(table: pq.ParquetFile, field: pa.Field) -> bool:
     chunks = (group.column(number) for number in range(group.num_columns))
     own = (chunk for chunk in chunks if chunk.path_in_schema in (field.name, f"{field.name}.bytes"))
     return bool(sum(chunk.total_uncompressed_size for chunk in own) > 100 * group.num_rows + 200)
-
-
-def _plain_rows(batch: pa.RecordBatch) -> list[Row]:
-    try:
-        return list(batch.to_pylist())
-    # Converting value by value is slow, but a bad value then does not affect the others.
-    except (ValueError, OverflowError, KeyError):
-        rows = zip(*batch.columns, strict=True)
-        return [dict(zip(batch.schema.names, map(plain, row), strict=True)) for row in rows]
-
-
-def _json(uri: str, head: bytes, opener: Opener) -> Iterator[Row | Broken]:
-    try:
-        if re.search(r"\.json(\.\w+)?\Z", uri, re.IGNORECASE) and not (
-            _STREAMED.match(head) or _LINES.match(head)
-        ):
-            yield from _whole_json(uri, opener)
-            return
-        for text in iter_lines(uri, _ROW_BYTES, opener):
-            if text != b"":
-                yield _json_row(text)
-    except DAMAGE as error:
-        yield Broken("damaged", why_damaged(error, "from here on"))
-
-
-def _json_row(text: bytes | None) -> Row | Broken:
-    if text is None:
-        return Broken("not_json", f"a row of more than {_ROW_BYTES} bytes")
-    try:
-        return _as_row(json.loads(text))
-    except (ValueError, RecursionError):
-        return Broken("not_json", "the row is not JSON")
 
 
 def _as_row(value: Any) -> Row | Broken:

@@ -39,10 +39,12 @@ from nextscale.jobs.ingest.sources.listings.listing import Listing
 from nextscale.jobs.ingest.sources.mapped.cells import cell
 from nextscale.jobs.ingest.sources.names import split
 from nextscale.jobs.ingest.sources.settings import FolderSource, VideoFolderSource
+from nextscale.jobs.ingest.sources.table_copies import find_copies
 from nextscale.jobs.ingest.sources.tabular import list_columns as guess
 from nextscale.jobs.ingest.sources.tabular.columns import find_column, format_columns
 from nextscale.jobs.ingest.sources.tabular.spans import parse_span
 from nextscale.jobs.ingest.sources.tabular.values import canonical, json_value
+from nextscale.jobs.ingest.sources.text_files.workbooks import is_workbook
 
 OTHER_CAPTIONS = "other_captions"
 """The key in a record's metadata that holds all its captions after the first."""
@@ -57,7 +59,9 @@ _NOT_OPENED = (
     "with image_key, all are searched"
 )
 
-_METADATA = re.compile(r".*[/#]metadata\.(csv|tsv|jsonl|parquet)(\.\w+)?", re.IGNORECASE | re.DOTALL)
+_METADATA = re.compile(
+    r".*[/#]metadata\.(csv|tsv|xlsx|jsonl|parquet|arrow)(\.\w+)?", re.IGNORECASE | re.DOTALL
+)
 _LIKE_START = re.compile(r"start|begin", re.IGNORECASE)
 _COCO_OTHERS = re.compile(r".*[/#](instances|person_keypoints|panoptic|stuff|image_info)_[^/]*\.json")
 
@@ -231,6 +235,8 @@ class Lists:
         Hugging Face metadata files come first, starting with the most deeply nested.
         """
         files = [file for file in others if may_be_list(file) and not _COCO_OTHERS.fullmatch(file.uri)]
+        listing.ignored |= (copies := find_copies(files))
+        files = [file for file in files if file.uri not in copies]
         small = [file for file in files if file.bytes <= _SMALL_BYTES and not _is_metadata(file)]
         skipped: set[FileInfo] = set()
         if not self._source.image_key:
@@ -336,7 +342,9 @@ class Lists:
             return pointer_error(file.uri)
         if _is_metadata(file) and not self._has_caption_files:
             return UserError(rows[0].detail, file.uri, "Repair or remove it")
-        why = rows[0].detail if rows[0].reason == "too_many_bytes" else rows[0].reason
+        why = (
+            rows[0].detail if rows[0].reason == "too_many_bytes" or is_workbook(file.uri) else rows[0].reason
+        )
         return _UnusedError(f"cannot be read as a list ({why}), so it gives no captions")
 
     def _find_configured_column(self, file: FileInfo, sample: guess.Rows, key: str | None) -> list[str]:

@@ -32,7 +32,6 @@ from nextscale.jobs.ingest.sources.mapped.cells import (
     parse_nested,
     top_column,
 )
-from nextscale.jobs.ingest.sources.mapped.rows import TableRow
 from nextscale.jobs.ingest.sources.mapped.turns import (
     find_objection,
     join_columns,
@@ -50,6 +49,7 @@ from nextscale.jobs.ingest.sources.settings import (
     VideoColumns,
     as_names,
 )
+from nextscale.jobs.ingest.sources.table_reader import TableRow
 from nextscale.jobs.ingest.sources.tabular.spans import parse_span
 from nextscale.jobs.ingest.sources.tabular.values import canonical, json_value
 from nextscale.jobs.ingest.sources.text_files.delimited import is_table

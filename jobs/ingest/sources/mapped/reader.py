@@ -28,13 +28,6 @@ from nextscale.jobs.ingest.sources.listings.listing import Listing
 from nextscale.jobs.ingest.sources.mapped.cells import has_column, is_url, list_columns, top_column
 from nextscale.jobs.ingest.sources.mapped.drafts import Draft, draft_records, named_paths
 from nextscale.jobs.ingest.sources.mapped.media import Loader, find_files
-from nextscale.jobs.ingest.sources.mapped.rows import (
-    FIRST_ROWS,
-    TableRow,
-    first_rows,
-    is_any_table,
-    iter_table,
-)
 from nextscale.jobs.ingest.sources.names import PICTURES, VIDEOS
 from nextscale.jobs.ingest.sources.places import Root
 from nextscale.jobs.ingest.sources.selection.rows import RowSelector, reject_left_out
@@ -47,17 +40,28 @@ from nextscale.jobs.ingest.sources.settings import (
 )
 from nextscale.jobs.ingest.sources.shards import Shard, in_parts
 from nextscale.jobs.ingest.sources.survey.file_types import FileType, file_type
-from nextscale.jobs.ingest.sources.tabular.columns import format_columns
-from nextscale.jobs.ingest.sources.tabular.tables import (
-    count_rows,
+from nextscale.jobs.ingest.sources.table_copies import find_copies
+from nextscale.jobs.ingest.sources.table_reader import (
+    FIRST_ROWS,
+    TableRow,
+    describe_unreadable,
+    first_rows,
+    is_any_table,
+    iter_shard,
+    iter_table,
+    split_table,
+)
+from nextscale.jobs.ingest.sources.tabular.columnar import (
     has_only_bytes,
-    parquet_files,
+    is_columnar,
     read_schema,
 )
+from nextscale.jobs.ingest.sources.tabular.columns import format_columns
 from nextscale.jobs.ingest.sources.tabular.values import canonical
-from nextscale.jobs.ingest.sources.text_files.lines import packed_copies
+from nextscale.jobs.ingest.sources.text_files.lines import read_head
+from nextscale.jobs.ingest.sources.text_files.workbooks import is_workbook
 
-WANTED = "Parquet, JSON or CSV files with rows"
+WANTED = "Parquet, Arrow, JSON, CSV or .xlsx files with rows"
 
 _SAMPLE_PATHS = 200
 """The number of paths from which the base folder of a table's paths is inferred."""
@@ -70,7 +74,7 @@ def list_shards(source: AnyTableSource, files: Sequence[FileInfo]) -> Listing:
     Raises:
         UserError: no table has a column that the source names, or a table is a Git LFS pointer.
     """
-    listing = Listing(ignored=packed_copies(files))
+    listing = Listing(ignored=find_copies(files))
     candidates = [file for file in files if is_any_table(file) and file.uri not in listing.ignored]
     candidates = [file for file in candidates if file_type(file.uri) is not FileType.DOCUMENT]
     refuse_pointers(candidates)
@@ -83,13 +87,16 @@ def list_shards(source: AnyTableSource, files: Sequence[FileInfo]) -> Listing:
         lacking = [name for name in required if not any(has_column(row.cells, name) for row in first)]
         if lacking and not (first and first[0].reason in ("not_parquet", "damaged")):
             where = f" in its first {FIRST_ROWS} rows" if len(first) == FIRST_ROWS else ""
-            listing.ignored[file.uri] = f"a table without the column {lacking[0]!r}{where}"
+            problem = f"a table without the column {lacking[0]!r}{where}"
+            listing.ignored[file.uri] = describe_unreadable(file) or problem
             continue
         for start, rows, media in _split_table(source, file, tree, seen):
             # A row may hold several images, and a video several clips.
             records = 0 if isinstance(source, ImageTableSource | VideoTableSource) else rows
             listing.append(Shard(f"{len(listing):06d}", (file, *media), records, start))
     seen.require_all(source)
+    for book in (file for file in candidates if not listing and is_workbook(file.uri)):
+        read_head(book.uri)  # This raises if the reason for the empty listing is a workbook.
     return listing
 
 
@@ -158,14 +165,13 @@ def _split_table(
 ) -> Iterator[tuple[int, int, list[FileInfo]]]:
     """Yield the start, the number of rows and the named files of each shard of a table."""
     size = source.shard_records
-    if parquet_files([file]) and not (tree.files and _may_have_paths(source, file)):
-        total = count_rows(file)
-        yield from ((start, min(size, total - start), []) for start in range(0, total, size))
+    if is_columnar(file.uri) and not (tree.files and _may_have_paths(source, file)):
+        yield from ((start, count, []) for start, count in split_table(file, size))
         return
     finder: Finder | None = None
-    rows = iter_table(file, expected=source.columns.names(), with_bytes=False)
+    rows = iter_table(file.uri, expected=source.columns.names(), with_bytes=False)
     # A `damaged` row has the start of the row before it, so it stays in that row's shard.
-    for part in in_parts(_iter_paths(source, rows, seen), size, lambda one: one[0]):
+    for part in in_parts(_iter_paths(source, rows, seen, bool(tree.files)), size, lambda one: one[0]):
         paths = [path for _, own in part for path in own]
         if paths and finder is None:
             finder = Finder(tree, file, paths[:: 1 + len(paths) // _SAMPLE_PATHS], stays_below=False)
@@ -173,14 +179,14 @@ def _split_table(
 
 
 def _iter_paths(
-    source: AnyTableSource, rows: Iterator[TableRow], seen: _SeenColumns
+    source: AnyTableSource, rows: Iterator[TableRow], seen: _SeenColumns, has_media: bool
 ) -> Iterator[tuple[int, list[str]]]:
     """Yield the start of each row and the paths that the row names, and note its columns in `seen`."""
     start = 0
     for row in rows:
         seen.add([row])
         start = start if row.reason == "damaged" else row.start
-        yield start, named_paths(row, source.columns)
+        yield start, named_paths(row, source.columns) if has_media else []
 
 
 def _may_have_paths(source: AnyTableSource, file: FileInfo) -> bool:
@@ -195,12 +201,9 @@ def _may_have_paths(source: AnyTableSource, file: FileInfo) -> bool:
 
 
 def _drafts(source: AnyTableSource, shard: Shard) -> Iterator[Draft]:
-    table, count = shard.files[0], source.shard_records
-    if parquet_files([table]):
-        count = min(count, count_rows(table) - shard.start)
     views = source.side_by_side if isinstance(source, ImageTableSource) else 1
     selector = RowSelector(source, shard)
-    for row in iter_table(table, shard.start, count, source.columns.names()):
+    for row in iter_shard(shard.files[0], shard.start, source.shard_records, source.columns.names()):
         for draft in draft_records(row, source.columns, _folder(source), views):
             # Rows are selected before their images are loaded or downloaded.
             record = selector.select(replace(cast(Any, draft.record), cells=row.cells))

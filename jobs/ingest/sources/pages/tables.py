@@ -24,23 +24,24 @@ from nextscale.jobs.ingest.sources.layouts.paths import Finder, PathError, Tree
 from nextscale.jobs.ingest.sources.listings.entries import facts_of, with_facts
 from nextscale.jobs.ingest.sources.listings.listing import Listing
 from nextscale.jobs.ingest.sources.mapped.cells import as_media, cell, is_url, parse_nested
-from nextscale.jobs.ingest.sources.mapped.rows import (
-    FIRST_ROWS,
-    TableRow,
-    first_rows,
-    is_any_table,
-    iter_table,
-)
 from nextscale.jobs.ingest.sources.names import PICTURES, split
 from nextscale.jobs.ingest.sources.pages.drafts import Draft, DraftBuilder, PageError
 from nextscale.jobs.ingest.sources.pages.loading import PageLoader, format_path_key
 from nextscale.jobs.ingest.sources.settings import Mmc4Source, PageTableSource
 from nextscale.jobs.ingest.sources.shards import Shard, in_parts
+from nextscale.jobs.ingest.sources.table_copies import find_copies
+from nextscale.jobs.ingest.sources.table_reader import (
+    FIRST_ROWS,
+    TableRow,
+    first_rows,
+    is_any_table,
+    iter_shard,
+    iter_table,
+    split_table,
+)
 from nextscale.jobs.ingest.sources.tabular.parallel_columns import USUAL_COLUMNS, find_parallel_columns
-from nextscale.jobs.ingest.sources.tabular.tables import count_rows, parquet_files
 from nextscale.jobs.ingest.sources.tabular.values import canonical, json_value
 from nextscale.jobs.ingest.sources.text_files.json_lines import is_zipped_json
-from nextscale.jobs.ingest.sources.text_files.lines import packed_copies
 
 WANTED = "Parquet or JSON files with pages"
 
@@ -51,7 +52,7 @@ _OBELICS_SEPARATOR = "END_OF_DOCUMENT_TOKEN_TO_BE_REPLACED"
 
 def list_shards(source: PageTableSource, files: Sequence[FileInfo]) -> Listing:
     """Split every table that has the dataset's columns into shards of `shard_records` pages."""
-    listing, uris = Listing(ignored=packed_copies(files)), {file.uri for file in files}
+    listing, uris = Listing(ignored=find_copies(files)), {file.uri for file in files}
     zipped = {uri for uri in uris if is_zipped_json(uri) and uri[: -len(".zip")] not in uris}
     tables = [
         one for one in files if (is_any_table(one) or one.uri in zipped) and one.uri not in listing.ignored
@@ -98,7 +99,7 @@ def _has_columns(table: FileInfo, columns: Sequence[str]) -> bool:
 
 def _find_columns(table: FileInfo) -> FileInfo | None:
     """Return a table with the names of its parallel lists among its facts, or None if it has none."""
-    found = find_parallel_columns([row.cells for row in islice(iter_table(table), _SAMPLE_ROWS)])
+    found = find_parallel_columns([row.cells for row in islice(iter_table(table.uri), _SAMPLE_ROWS)])
     return with_facts(table, parallel_lists=list(found)) if found else None
 
 
@@ -112,13 +113,13 @@ def _split_with_images(
     column = _list_columns(source, table)[1]
 
     def iter_paths() -> Iterator[tuple[TableRow, list[str]]]:
-        for row in iter_table(table, with_bytes=False):
+        for row in iter_table(table.uri, with_bytes=False):
             images = as_media(row.cells.get(column))
             yield row, [one for one in images if isinstance(one, str) and not is_url(one)]
 
     sample = [path for _, own in islice(iter_paths(), FIRST_ROWS) for path in own] if tree else []
     if not (tree and sample):
-        yield from ((start, count, []) for start, count in _split_table(table, source.shard_records))
+        yield from ((start, count, []) for start, count in split_table(table, source.shard_records))
         return
     finder = Finder(tree, table, sample, stays_below=False)
     for part in in_parts(iter_paths(), source.shard_records, lambda one: one[0].start):
@@ -129,21 +130,10 @@ def _split_with_images(
         yield part[0][0].start, len(part), [with_facts(one, paths=sorted(own)) for one, own in keys.items()]
 
 
-def _split_table(file: FileInfo, size: int) -> Iterator[tuple[int, int]]:
-    """Yield the start and the number of rows of each shard of a table."""
-    if parquet_files([file]):
-        total = count_rows(file)
-        return ((start, min(size, total - start)) for start in range(0, total, size))
-    # A `damaged` row has the start of the row before it, so it stays in that row's shard.
-    return ((part[0], len(part)) for part in in_parts((row.start for row in iter_table(file)), size, int))
-
-
 def _iter_drafts(source: PageTableSource, shard: Shard) -> Iterator[Draft]:
-    table, count = shard.files[0], source.shard_records
-    if parquet_files([table]):
-        count = min(count, count_rows(table) - shard.start)
+    table = shard.files[0]
     columns = _list_columns(source, table)
-    for row in iter_table(table, shard.start, count):
+    for row in iter_shard(table, shard.start, source.shard_records):
         try:
             yield (
                 Draft.refuse(row.place, row.reason, row.detail)

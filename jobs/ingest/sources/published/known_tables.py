@@ -9,10 +9,11 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.files.storage import FileInfo
 from nextscale.jobs.ingest.sources.listings.listing import Listing
+from nextscale.jobs.ingest.sources.table_copies import find_copies
 from nextscale.jobs.ingest.sources.text_files.delimited import Table, is_table
-from nextscale.jobs.ingest.sources.text_files.lines import packed_copies
+from nextscale.jobs.ingest.sources.text_files.workbooks import WorkbookError
 
-_WORKBOOK = re.compile(r".*\.(xlsx?|xlsm|ods|numbers)", re.IGNORECASE | re.DOTALL)
+_WORKBOOK = re.compile(r".*\.(xls|ods|numbers)", re.IGNORECASE | re.DOTALL)
 
 
 class MissingColumnError(UserError):
@@ -35,9 +36,9 @@ def choose_tables(
     Raises:
         UserError: a `.csv` file lacks a column, or no table has both the columns and a row.
     """
-    listing = Listing(ignored=packed_copies(files))
+    listing = Listing(ignored=find_copies(files))
     listing.ignored |= {
-        file.uri: "a workbook; save it as CSV" for file in files if _WORKBOOK.fullmatch(file.uri)
+        file.uri: "a workbook; save it as CSV or .xlsx" for file in files if _WORKBOOK.fullmatch(file.uri)
     }
     chosen: list[FileInfo] = []
     refusals: list[UserError] = []
@@ -46,10 +47,11 @@ def choose_tables(
             continue
         try:
             table = open_checked(file)
-        except MissingColumnError as error:
+        except (MissingColumnError, WorkbookError) as error:
             if file.uri.lower().endswith(".csv"):
                 raise
-            listing.ignored[file.uri] = "a table with other columns"
+            is_unread = isinstance(error, WorkbookError)
+            listing.ignored[file.uri] = error.what if is_unread else "a table with other columns"
             refusals.append(error)
             continue
         if next(table.rows(), None) is None:

@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import tarfile
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import islice
@@ -26,7 +26,6 @@ from nextscale.jobs.ingest.sources import DialogueRecord, Turn
 from nextscale.jobs.ingest.sources.layouts.tars import is_tar, iter_headers, open_tar
 from nextscale.jobs.ingest.sources.listings.listing import Listing
 from nextscale.jobs.ingest.sources.mapped.drafts import draft_dialogue
-from nextscale.jobs.ingest.sources.mapped.rows import TableRow
 from nextscale.jobs.ingest.sources.published.image_folders import SAMPLE_ENTRIES, find_folders
 from nextscale.jobs.ingest.sources.readers.edit_files import (
     Entry,
@@ -40,8 +39,8 @@ from nextscale.jobs.ingest.sources.readers.edit_files import (
 )
 from nextscale.jobs.ingest.sources.settings import DialogueColumns
 from nextscale.jobs.ingest.sources.shards import Shard
+from nextscale.jobs.ingest.sources.table_reader import TableRow
 from nextscale.jobs.ingest.sources.tabular.columns import format_columns
-from nextscale.jobs.ingest.sources.text_files.json_array import Element
 
 _SHARD_RECORDS = 1000
 
@@ -56,10 +55,8 @@ class DialogueEntry(Entry):
     turns: tuple[Turn, ...] = ()
 
 
-def list_shards(uri: str, files: Sequence[FileInfo], parse: Callable[..., Entry] | None = None) -> Listing:
+def list_shards(uri: str, files: Sequence[FileInfo]) -> Listing:
     """Find the JSON files with dialogues below a source, and split them into shards.
-
-    `parse` replaces `_entry`, the function that builds the entry of an element.
 
     Raises:
         UserError: the images of a file are found in several folders, and it is unclear which one is meant.
@@ -67,7 +64,7 @@ def list_shards(uri: str, files: Sequence[FileInfo], parse: Callable[..., Entry]
     known, listing = by_path(uri, files), Listing()
     samples, long = {}, set[str]()
     for path in (path for path in known if path.lower().endswith(".json")):
-        first = list(islice(_entries(uri, known[path], ".", 0, parse), SAMPLE_ENTRIES))
+        first = list(islice(_entries(uri, known[path], ".", 0), SAMPLE_ENTRIES))
         if len(first) == SAMPLE_ENTRIES:
             long.add(path)
         if any(isinstance(entry, DialogueEntry) for entry in first):
@@ -93,7 +90,7 @@ def list_shards(uri: str, files: Sequence[FileInfo], parse: Callable[..., Entry]
             )
         else:
             folder = (near or folders or [str(own)])[0]
-            listing.extend(cut([((index,), _entries(uri, index, folder, 0, parse))], known, _SHARD_RECORDS))
+            listing.extend(cut([((index,), _entries(uri, index, folder, 0))], known, _SHARD_RECORDS))
             listing.notes.append(f"{path}: dialogues, with images in {folder}")
             if samples[path]:
                 listing.ignored |= {tar.uri: "its images are read unpacked" for tar in tars}
@@ -114,20 +111,17 @@ def read(uri: str, shard: Shard, max_bytes: int, wanted: frozenset[str] | None) 
             yield _record(entry, *read_files(entry, uri, files, max_bytes))
 
 
-def _entries(
-    uri: str, index: FileInfo, folder: str, start: int, parse: Callable[..., Entry] | None = None
-) -> Iterator[Entry]:
+def _entries(uri: str, index: FileInfo, folder: str, start: int) -> Iterator[Entry]:
     subset = relative(uri, index).stem.removesuffix("_processed")
-    return json_entries(index, start, partial(parse or _entry, folder=folder, subset=subset))
+    return json_entries(index, start, partial(_entry, folder=folder, subset=subset))
 
 
-def _entry(element: Element, place: str, folder: str, subset: str) -> Entry:
-    row = TableRow(element.offset, place, element.value if isinstance(element.value, dict) else {})
+def _entry(row: TableRow, folder: str, subset: str) -> Entry:
     draft = draft_dialogue(row, COLUMNS, null_is_text=True)
     record = cast(DialogueRecord, draft.record)
-    entry = DialogueEntry(element.offset, place, subset=record.subset or subset, turns=record.turns)
+    entry = DialogueEntry(row.start, row.place, subset=record.subset or subset, turns=record.turns)
     if record.reason == "no_dialogue" and not (row.cells.get("video") and row.cells.get("conversations")):
-        return Entry(entry.start, place, subset=entry.subset, reason=record.reason, detail=record.detail)
+        return Entry(row.start, row.place, subset=entry.subset, reason=record.reason, detail=record.detail)
     if record.reason:
         return replace(entry, reason=record.reason, detail=record.detail)
     return with_pictures(entry, folder, draft.media, None)

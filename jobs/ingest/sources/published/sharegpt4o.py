@@ -37,7 +37,7 @@ from nextscale.jobs.ingest.sources.readers.edit_files import (
 )
 from nextscale.jobs.ingest.sources.settings import ShareGpt4oSource
 from nextscale.jobs.ingest.sources.shards import Shard
-from nextscale.jobs.ingest.sources.text_files.json_array import Element
+from nextscale.jobs.ingest.sources.table_reader import TableRow
 
 WANTED = "text_and_image_to_image.json"
 
@@ -71,11 +71,11 @@ def _entries(source: ShareGpt4oSource, json: FileInfo, start: int) -> Iterator[E
     return json_entries(json, start, make)
 
 
-def _entry(element: Element, place: str, folder: str, subset: str) -> Entry:
-    entry = Entry(element.offset, place, subset=subset)
-    record = element.value
-    if not isinstance(record, dict):
-        return replace(entry, reason="bad_record", detail=f"{type(record).__name__} instead of an object")
+def _entry(row: TableRow, folder: str, subset: str) -> Entry:
+    entry = Entry(row.start, row.place, subset=subset)
+    record = row.cells
+    if row.reason:
+        return replace(entry, reason="bad_record", detail=f"{type(row.value).__name__} instead of an object")
     inputs, output = record.get("input_image"), record.get("output_image")
     if not isinstance(inputs, list) or not inputs:
         return replace(entry, reason="bad_record", detail="no list of images in input_image")

@@ -43,9 +43,9 @@ from nextscale.jobs.ingest.sources.readers.edit_files import (
 )
 from nextscale.jobs.ingest.sources.settings import UniWorldSource
 from nextscale.jobs.ingest.sources.shards import Shard
+from nextscale.jobs.ingest.sources.table_reader import TableRow
 from nextscale.jobs.ingest.sources.tabular.columns import format_columns
 from nextscale.jobs.ingest.sources.text_files.delimited import open_table
-from nextscale.jobs.ingest.sources.text_files.json_array import Element
 
 WANTED = "data.txt"
 _COLUMNS = ("image_root", "json", "need_weight")
@@ -171,9 +171,9 @@ def _entries(json: FileInfo, path: str, folder: str, start: int) -> Iterator[Ent
     return json_entries(json, start, partial(_entry, folder=folder, subset=str(name), task=task))
 
 
-def _entry(element: Element, place: str, folder: str, subset: str, task: str | None) -> Entry:
-    entry = Entry(element.offset, place, subset=subset, task=task)
-    record = element.value
+def _entry(row: TableRow, folder: str, subset: str, task: str | None) -> Entry:
+    entry = Entry(row.start, row.place, subset=subset, task=task)
+    record = row.value if row.reason else row.cells
     try:
         images = record.get("image", [])
         images = images if isinstance(images, list) else [images]

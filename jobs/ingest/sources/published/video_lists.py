@@ -18,7 +18,7 @@ import ast
 import math
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from functools import lru_cache
 from itertools import islice
 from typing import Any
@@ -29,14 +29,16 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.files.storage import FileInfo
 from nextscale.jobs.ingest.sources import VideoRecord, caption_text
 from nextscale.jobs.ingest.sources.listings.listing import Listing
+from nextscale.jobs.ingest.sources.mapped.cells import as_caption
 from nextscale.jobs.ingest.sources.names import DATA, PICTURES, VIDEOS, split
 from nextscale.jobs.ingest.sources.published.known_tables import MissingColumnError, choose_tables
 from nextscale.jobs.ingest.sources.settings import KoalaSource, VideoListSource
 from nextscale.jobs.ingest.sources.shards import Shard, in_parts
+from nextscale.jobs.ingest.sources.table_reader import TableRow, iter_table
+from nextscale.jobs.ingest.sources.tabular.columnar import Column, columnar_files
 from nextscale.jobs.ingest.sources.tabular.columns import format_columns
 from nextscale.jobs.ingest.sources.tabular.spans import parse_seconds
-from nextscale.jobs.ingest.sources.tabular.tables import Column, Lost, iter_rows, parquet_files
-from nextscale.jobs.ingest.sources.tabular.values import canonical, holds_text, text
+from nextscale.jobs.ingest.sources.tabular.values import canonical, holds_text
 from nextscale.jobs.ingest.sources.text_files.delimited import Table, open_table
 from nextscale.jobs.ingest.sources.text_files.lines import is_seekable
 
@@ -55,20 +57,6 @@ _TITLED = re.compile(r".* \[([\w-]+)\]", re.DOTALL)
 _CLIP_NUMBER = re.compile(r"_\d+$", re.ASCII)
 
 
-@dataclass(frozen=True)
-class _Row:
-    """A row of a video list. `start` is the position to resume reading at.
-
-    A damaged row has a reason and no cells.
-    """
-
-    start: int
-    place: str
-    cells: Mapping[str, str]
-    reason: str | None = None
-    detail: str | None = None
-
-
 def list_shards(source: VideoListSource, files: Sequence[FileInfo]) -> Listing:
     """Split the video lists into shards of `shard_records` rows.
 
@@ -81,7 +69,7 @@ def list_shards(source: VideoListSource, files: Sequence[FileInfo]) -> Listing:
     if isinstance(source, KoalaSource):
         lists, listing = choose_tables(source.uri, files, _open_koala)
     else:
-        lists, listing = parquet_files(files), Listing()
+        lists, listing = columnar_files(files), Listing()
     for file in lists:
         for start, names in _split_into_shards(type(source), file, source.shard_records, frozenset(videos)):
             members = (file, *(videos[name] for name in names))
@@ -149,19 +137,19 @@ def _split_into_shards(
     return tuple(parts)
 
 
-def _rows(kind: type[VideoListSource], file: FileInfo, start: int) -> Iterator[_Row]:
+def _rows(kind: type[VideoListSource], file: FileInfo, start: int) -> Iterator[TableRow]:
     """Yield the rows of a Koala-36M or OmniCorpus-YT list, from position `start` on."""
     if issubclass(kind, KoalaSource):
         yield from _csv_rows(file, start)
         return
     columns = [Column("id", "text", holds_text)]
-    for number, (place, row) in enumerate(iter_rows(file.uri, columns, start, others=False), start):
-        if isinstance(row, Lost):
-            yield _Row(number, place, {}, "not_parquet", row.problem)
-        elif found := text(row["id"])[0]:
-            yield _Row(number, place, {"id": found})
+    for row in iter_table(file.uri, start, required=columns, others=False):
+        if row.reason:
+            yield row
+        elif found := as_caption(row.cells["id"])[0]:
+            yield replace(row, cells={"id": found})
         else:
-            yield _Row(number, place, {}, "no_file", "the row has no id")
+            yield replace(row, cells={}, reason="no_file", detail="the row has no id")
 
 
 def _open_koala(file: FileInfo) -> Table:
@@ -182,7 +170,7 @@ def _open_koala(file: FileInfo) -> Table:
     return table
 
 
-def _csv_rows(file: FileInfo, start: int) -> Iterator[_Row]:
+def _csv_rows(file: FileInfo, start: int) -> Iterator[TableRow]:
     """Yield the rows of a Koala-36M table from byte `start` on, with the standard column names."""
     table = _open_koala(file)
     usual = {table.find(name): name for name in (*_COLUMNS, *_SCORES)}
@@ -190,12 +178,12 @@ def _csv_rows(file: FileInfo, start: int) -> Iterator[_Row]:
     for row in table.rows(start):
         place = f"{file.uri}#{row.offset:012d}"
         if len(row.cells) < width:
-            yield _Row(
+            yield TableRow(
                 row.offset, place, {}, "not_csv", row.problem or f"{len(row.cells)} cells instead of {width}"
             )
         else:
             cells = {usual.get(name, name): cell for name, cell in row.cells.items()}
-            yield _Row(row.offset, place, cells | {name: cells[name].strip() for name in _COLUMNS[:3]})
+            yield TableRow(row.offset, place, cells | {name: cells[name].strip() for name in _COLUMNS[:3]})
 
 
 def _names(cells: Mapping[str, str]) -> tuple[str, ...]:
@@ -206,7 +194,7 @@ def _names(cells: Mapping[str, str]) -> tuple[str, ...]:
     return cells["videoID"], link[1] if link else _CLIP_NUMBER.sub("", cells["videoID"])
 
 
-def _koala(row: _Row) -> VideoRecord:
+def _koala(row: TableRow) -> VideoRecord:
     """Build the record for a Koala-36M row, with the clip's caption and times but without its video."""
     if not row.cells:
         return VideoRecord(row.place)

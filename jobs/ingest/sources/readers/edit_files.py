@@ -6,6 +6,7 @@ cannot leave it. Links that lead out of the source are not followed.
 
 from __future__ import annotations
 
+import codecs
 import os
 import re
 from collections.abc import Callable, Iterable, Iterator, Mapping
@@ -23,7 +24,8 @@ from nextscale.jobs.ingest.sources import EditRecord, is_text
 from nextscale.jobs.ingest.sources.listings.changed_files import CHANGED_DETAIL, has_changed, is_missing_file
 from nextscale.jobs.ingest.sources.published.image_folders import find_folders
 from nextscale.jobs.ingest.sources.shards import Shard, in_parts
-from nextscale.jobs.ingest.sources.text_files.json_array import DamagedError, Element, iter_elements
+from nextscale.jobs.ingest.sources.table_reader import TableRow, iter_table
+from nextscale.jobs.ingest.sources.text_files.lines import read_head
 
 Files = Mapping[str, FileInfo]
 """The listed files of a source, keyed by their path relative to the source's folder."""
@@ -212,22 +214,27 @@ def folder_of_shard(uri: str, shard: Shard, entries: Iterable[Entry]) -> str:
     return next(iter(find_folders({"": names}, paths, share=0)[""]), ".")
 
 
-def json_entries(json: FileInfo, start: int, make: Callable[[Element, str], Entry]) -> Iterator[Entry]:
+def json_entries(json: FileInfo, start: int, make: Callable[[TableRow], Entry]) -> Iterator[Entry]:
     """Yield an entry for each element of a JSON array file, from the element at byte `start` on.
 
-    A `start` of 0 reads the whole file. `make` builds an entry from an element and its location. If the file
-    is damaged, a final entry has the reason `not_json`.
+    A `start` of 0 reads the whole file. `make` builds an entry from an element. If the file is damaged, a
+    final entry has the reason `not_json`.
     """
-    offset = start
-    with storage.open_input(json.uri) as stream:
-        try:
-            for element in iter_elements(stream, start):
-                offset = element.offset
-                cells = element.value if isinstance(element.value, dict) else None
-                yield replace(make(element, f"{json.uri}#{offset:012d}"), cells=cells)
-        except DamagedError as error:
-            detail = f"{error.problem} at byte {error.offset}"
-            yield Entry(offset, f"{json.uri}#{offset:012d} damaged", reason="not_json", detail=detail)
+    head = read_head(json.uri)
+    if not head.removeprefix(codecs.BOM_UTF8).lstrip().startswith(b"["):
+        yield Entry(0, f"{json.uri}#{0:012d} damaged", reason="not_json", detail="not a JSON array")
+        return
+    # The names of these records count the byte order mark, which those of a table's rows do not.
+    mark = len(codecs.BOM_UTF8) if head.startswith(codecs.BOM_UTF8) else 0
+    for row in iter_table(json.uri, max(0, start - mark)):
+        offset = row.start + mark if row.start else 0
+        place = f"{json.uri}#{offset:012d}"
+        if row.reason == "damaged":
+            yield Entry(offset, f"{place} damaged", reason="not_json", detail=row.detail)
+        elif row.reason and row.value is None:
+            yield Entry(offset, place, reason=row.reason, detail=row.detail)
+        else:
+            yield replace(make(replace(row, start=offset, place=place)), cells=row.cells)
 
 
 def _problem(entry: Entry, uri: str, files: Files, max_bytes: int) -> tuple[str | None, str | None]:

@@ -8,7 +8,6 @@ lead to the dataset's own blobs.
 
 from __future__ import annotations
 
-import json
 import os
 import re
 from collections.abc import Iterator, Sequence
@@ -23,14 +22,14 @@ from nextscale.infra.files.git_lfs import refuse_pointers
 from nextscale.infra.files.storage import FileInfo
 from nextscale.infra.outputs.manifest import digest
 from nextscale.jobs.ingest.sources import MAX_CAPTION_BYTES, Record, json_caption
-from nextscale.jobs.ingest.sources.files import is_jsonl, why_damaged
+from nextscale.jobs.ingest.sources.files import is_jsonl
 from nextscale.jobs.ingest.sources.listings.listing import Listing
 from nextscale.jobs.ingest.sources.names import PICTURES, split
 from nextscale.jobs.ingest.sources.settings import JsonlSource
 from nextscale.jobs.ingest.sources.shards import Shard
+from nextscale.jobs.ingest.sources.table_reader import TableRow, iter_table
 from nextscale.jobs.ingest.sources.tabular.columns import format_columns
 from nextscale.jobs.ingest.sources.tabular.values import canonical, json_value
-from nextscale.jobs.ingest.sources.text_files.json_lines import iter_lines
 
 WANTED = ".jsonl files"
 
@@ -87,7 +86,7 @@ class _Survey:
         folder = _folder(file.uri)
         # The fingerprints of stored listings depend on this marker.
         more = ["blobs"] if _blobs(folder) else []
-        for row in self._rows(file):
+        for row in (one.cells for one in _iter_rows(file.uri)):
             self._keys |= dict.fromkeys(row)
             path = row.get(self._source.image_key)
             with suppress(ValueError):
@@ -113,51 +112,23 @@ class _Survey:
             )
         return [f"no line has the key {missing}, so there are no captions. {fix}"] if wrong else []
 
-    @staticmethod
-    def _rows(file: FileInfo) -> Iterator[dict[str, Any]]:
-        for line in _lines(file.uri):
-            if isinstance(line, OSError):
-                why_damaged(line, "")
-            elif line:
-                with suppress(ValueError, RecursionError):
-                    if isinstance(row := json.loads(line), dict):
-                        yield row
-
 
 def read(
     source: JsonlSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
 ) -> Iterator[Record]:
     """Yield a record per line of the shard's file. A damaged file ends with one `damaged` record."""
-    uri = shard.files[0].uri
-    for number, line in enumerate(_lines(uri)):
-        damaged = isinstance(line, OSError)
-        place = f"{uri}#{number:09d}{' damaged' if damaged else ''}"
-        if line == b"" or (wanted is not None and place not in wanted):
-            continue
-        if isinstance(line, OSError):
-            yield Record(place, reason="damaged", detail=why_damaged(line, f"from line {number} on"))
-        else:
-            yield _record(source, place, line, max_bytes)
+    rows = (row for row in _iter_rows(shard.files[0].uri) if wanted is None or row.place in wanted)
+    return (_record(source, row, max_bytes) for row in rows)
 
 
-def _lines(uri: str) -> Iterator[bytes | OSError | None]:
-    """Yield the lines of a JSON lines file. If reading fails, yield the error as the last item."""
-    try:
-        yield from iter_lines(uri, _LINE_BYTES)
-    except OSError as error:
-        yield error
+def _iter_rows(uri: str) -> Iterator[TableRow]:
+    return iter_table(uri, by_line=True, max_row_bytes=_LINE_BYTES)
 
 
-def _record(source: JsonlSource, place: str, line: bytes | None, max_bytes: int) -> Record:
-    if line is None:
-        return Record(place, reason="not_json", detail=f"a line of more than {_LINE_BYTES} bytes")
-    try:
-        said = json.loads(line)
-        row = json_value(said)
-    except (ValueError, RecursionError):
-        return Record(place, reason="not_json", detail="the line is not JSON")
-    if not isinstance(row, dict):
-        return Record(place, reason="not_json", detail="the line is not a JSON object")
+def _record(source: JsonlSource, line: TableRow, max_bytes: int) -> Record:
+    if line.reason:
+        return Record(line.place, reason=line.reason, detail=line.detail)
+    place, said, row = line.place, line.cells, json_value(line.cells)
     path = row.pop(source.image_key, None)
     # JSON can encode lone surrogates, which `json_value` replaces. A key that matches only after that
     # replacement is a different key.

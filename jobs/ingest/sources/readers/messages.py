@@ -1,4 +1,4 @@
-"""Read text dialogues from JSON or Parquet, in the chat format of OpenAI and TRL or in that of ShareGPT.
+"""Read text dialogues from tables, in the chat format of OpenAI and TRL or in that of ShareGPT.
 
     {"messages": [{"role": "system", "content": "..."}, {"role": "user", "content": "..."}, ...]}
     {"conversations": [{"from": "human", "value": "..."}, {"from": "gpt", "value": "..."}], "system": "..."}
@@ -10,29 +10,37 @@ from it.
 
 from __future__ import annotations
 
-import json
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import lru_cache, partial
-from itertools import groupby, islice
+from itertools import groupby
 from operator import attrgetter
 from typing import Any
 
 from nextscale.infra.files.storage import FileInfo
 from nextscale.jobs.ingest.sources import ChatRecord, TextRecord, Turn
-from nextscale.jobs.ingest.sources.files import is_jsonl, why_damaged
+from nextscale.jobs.ingest.sources.files import is_jsonl
 from nextscale.jobs.ingest.sources.listings.listing import Listing
 from nextscale.jobs.ingest.sources.mapped.cells import parse_nested
-from nextscale.jobs.ingest.sources.mapped.rows import parquet_row
 from nextscale.jobs.ingest.sources.mapped.turns import find_objection, parse_message
 from nextscale.jobs.ingest.sources.readers.rendered_chats import split_rendered_chat
-from nextscale.jobs.ingest.sources.readers.texts import _SAMPLE_BYTES, _SAMPLE_LINES, _json_records, checked
+from nextscale.jobs.ingest.sources.readers.texts import ESCAPES, checked, map_rows, may_have_rows
 from nextscale.jobs.ingest.sources.settings import MessagesSource
 from nextscale.jobs.ingest.sources.shards import Shard
-from nextscale.jobs.ingest.sources.tabular.tables import Column, iter_rows, parquet_files, read_schema
-from nextscale.jobs.ingest.sources.text_files.json_lines import is_json, iter_lines
-from nextscale.jobs.ingest.sources.text_files.lines import packed_copies
+from nextscale.jobs.ingest.sources.table_copies import find_copies
+from nextscale.jobs.ingest.sources.table_reader import (
+    FIRST_ROWS,
+    describe_unreadable,
+    is_any_table,
+    iter_table,
+)
+from nextscale.jobs.ingest.sources.tabular.columnar import (
+    Column,
+    is_columnar,
+    read_schema,
+)
+from nextscale.jobs.ingest.sources.text_files.json_lines import is_json
 
 WANTED = ".jsonl or .parquet files"
 
@@ -43,16 +51,18 @@ _MEDIA_MARK = re.compile(r"^<(?:image|video|audio)>|<(?:image|video|audio)>\Z")
 
 
 def list_shards(source: MessagesSource, files: Sequence[FileInfo]) -> Listing:
-    """Return one shard per JSON or Parquet file. A plain `.json` is only used if it starts with messages."""
-    listing, copies, keys = Listing(), packed_copies(files), _keys(source)
-    for file in (file for file in files if is_json(file.uri) or parquet_files([file])):
-        is_open = is_json(file.uri) and not is_jsonl(file.uri)
-        if is_open and (file.uri in copies or not _may_have_messages(file, keys)):
-            listing.ignored[file.uri] = copies.get(
-                file.uri, f"JSON without messages in {keys[0]!r} in its first {_SAMPLE_LINES} records"
-            )
-        else:
+    """Return one shard per table. A plain `.json`, a CSV file or a workbook must start with messages."""
+    listing, copies, keys = Listing(), find_copies(files), _keys(source)
+    for file in filter(is_any_table, files):
+        if file.uri in copies and not is_jsonl(file.uri):
+            listing.ignored[file.uri] = copies[file.uri]
+        elif is_jsonl(file.uri) or is_columnar(file.uri) or _may_have_messages(file, keys):
             listing.append(Shard(f"{len(listing):06d}", (file,)))
+        else:
+            what = "JSON" if is_json(file.uri) else "a table"
+            listing.ignored[file.uri] = describe_unreadable(file) or (
+                f"{what} without messages in {keys[0]!r} in its first {FIRST_ROWS} records"
+            )
     return listing
 
 
@@ -65,17 +75,12 @@ def read(
         UserError: a Parquet file has no column of messages.
     """
     file, keys = shard.files[0], _keys(source)
-    record = partial(_record, keys=keys, max_bytes=max_bytes)
-    if is_json(file.uri):
-        yield from _json_records(file.uri, record, max_bytes, wanted)
-        return
-    names = schema.names if (schema := read_schema(file)) else []
-    key = next((one for one in keys if one in names), keys[0])
-    for number, (place, scalars) in enumerate(iter_rows(file.uri, [Column(key)], batch_rows=64)):
-        if wanted is None or place in wanted:
-            row = parquet_row(number, place, scalars)
-            found = TextRecord(place, reason=row.reason, detail=row.detail)
-            yield found if row.reason else replace(record(place, row.cells), cells=row.cells)
+    names = schema.names if is_columnar(file.uri) and (schema := read_schema(file)) else []
+    required = [Column(next((one for one in keys if one in names), keys[0]))]
+    rows = iter_table(
+        file.uri, expected=keys, required=required, by_line=True, max_row_bytes=ESCAPES * max_bytes
+    )
+    return map_rows(rows, partial(_record, keys=keys, max_bytes=max_bytes), wanted)
 
 
 def parse_rendered_chat(record: TextRecord, max_bytes: int) -> TextRecord:
@@ -103,21 +108,7 @@ def _keys(source: MessagesSource) -> tuple[str, ...]:
 @lru_cache(maxsize=1 << 16)
 def _may_have_messages(file: FileInfo, keys: tuple[str, ...]) -> bool:
     """Return whether any of a file's first records has one of `keys`. Cached, since discovery repeats."""
-    try:
-        for line in islice(iter_lines(file.uri, _SAMPLE_BYTES), _SAMPLE_LINES):
-            if isinstance(fields := _parsed(line or ""), dict) and fields.keys() & keys:
-                return True
-    except OSError as error:
-        why_damaged(error, "")
-        return not file.uri.lower().endswith(".json")
-    return False
-
-
-def _parsed(text: str | bytes) -> Any:
-    try:
-        return json.loads(text)
-    except (ValueError, RecursionError):
-        return None
+    return may_have_rows(file, lambda cells: bool(cells.keys() & keys), keys)
 
 
 def _record(place: str, fields: Mapping[str, Any], keys: Sequence[str], max_bytes: int) -> TextRecord:
@@ -139,8 +130,7 @@ def _turns(fields: Mapping[str, Any], keys: Sequence[str]) -> tuple[Turn, ...]:
         ValueError: the messages are not a dialogue that can be trained on. The error says why.
     """
     messages = next((fields[key] for key in keys if fields.get(key)), None)
-    if isinstance(messages, str):  # Tables often store nested values as JSON strings.
-        messages = _parsed(messages)
+    messages = parse_nested(messages)
     if not isinstance(messages, list):
         raise ValueError(f"no list of messages in {keys[0]!r}")
     said = [turn for turn in map(_turn, messages) if turn.role != "system" or turn.text.strip()]

@@ -1,4 +1,4 @@
-"""Read images, dialogues or texts from Parquet files, with one record per row.
+"""Read images, dialogues or texts from Parquet or Arrow files, with one record per row.
 
 These schemas are supported:
 
@@ -33,7 +33,6 @@ from nextscale.jobs.ingest.sources import AnyRecord, Record
 from nextscale.jobs.ingest.sources.listings.listing import Listing
 from nextscale.jobs.ingest.sources.mapped.drafts import draft_dialogue, draft_records
 from nextscale.jobs.ingest.sources.mapped.media import Loader
-from nextscale.jobs.ingest.sources.mapped.rows import TableRow, parquet_row
 from nextscale.jobs.ingest.sources.names import PICTURES, split
 from nextscale.jobs.ingest.sources.published import llava_json
 from nextscale.jobs.ingest.sources.readers.jsonl import read_named
@@ -48,15 +47,18 @@ from nextscale.jobs.ingest.sources.settings import (
     TripletParquetSource,
 )
 from nextscale.jobs.ingest.sources.shards import NAMES_FILES, Shard
-from nextscale.jobs.ingest.sources.tabular.columns import column_key, find_column
-from nextscale.jobs.ingest.sources.tabular.tables import (
+from nextscale.jobs.ingest.sources.table_copies import find_copies
+from nextscale.jobs.ingest.sources.table_reader import TableRow, iter_table
+from nextscale.jobs.ingest.sources.tabular.columnar import (
     Column,
     Lost,
+    columnar_files,
     count_rows,
+    is_columnar,
     iter_rows,
-    parquet_files,
     read_schema,
 )
+from nextscale.jobs.ingest.sources.tabular.columns import column_key, find_column
 from nextscale.jobs.ingest.sources.tabular.url_columns import (
     SAMPLE_ROWS,
     guess_caption_column,
@@ -92,7 +94,7 @@ def list_shards(source: AnyTable, files: Sequence[FileInfo]) -> Listing:
     Raises:
         UserError: the columns of the first file are ambiguous.
     """
-    tables, listing = parquet_files(files), Listing()
+    tables, listing = columnar_files(files), Listing()
     if isinstance(source, LlavaOneVisionSource):
         listing = llava_json.list_shards(source.uri, files)
     elif isinstance(source, MegaMathSource):
@@ -101,6 +103,7 @@ def list_shards(source: AnyTable, files: Sequence[FileInfo]) -> Listing:
         found = _picture_columns(source, tables[0])
         if found != (source.image_column, source.caption_column):
             listing.notes.append(f"images in column {found[0]!r}, captions in column {found[1]!r}")
+    listing.ignored |= find_copies(file for file in files if is_columnar(file.uri))
     counted = isinstance(source, CommonCatalogSource)
     used = (file for file in tables if file.uri not in listing.ignored)
     shards = [*(Shard("", (file,), count_rows(file) if counted else 0) for file in used), *listing]
@@ -118,26 +121,19 @@ def read(
     Raises:
         UserError: a column is missing or has the wrong type.
     """
-    if not parquet_files(shard.files[:1]):
+    if not is_columnar(shard.files[0].uri):
         yield from llava_json.read(source.uri, shard, max_bytes, wanted)
         return
     columns = _columns(source, shard.files[0])
+    uri = shard.files[0].uri
+    if isinstance(source, MegaMathSource | LlavaOneVisionSource):
+        needs_all = RowSelector(source, shard).needs_cells or bool(source.splits)
+        rows = iter_table(uri, required=columns, others=needs_all or isinstance(source, LlavaOneVisionSource))
+        yield from (_map_row(source, row, max_bytes) for row in rows if wanted is None or row.place in wanted)
+        return
     counted = isinstance(source, CommonCatalogSource)
-    rows = iter_rows(
-        shard.files[0].uri,
-        columns,
-        count=shard.records if counted else None,
-        others=not isinstance(source, MegaMathSource)
-        or RowSelector(source, shard).needs_cells
-        or bool(source.splits),
-        batch_rows=64 if isinstance(source, MegaMathSource) else 16,
-    )
-    for place, row in rows:
-        if wanted is not None and place not in wanted:
-            continue
-        if isinstance(source, MegaMathSource | LlavaOneVisionSource):
-            yield _map_row(source, parquet_row(0, place, row), max_bytes)
-        else:
+    for place, row in iter_rows(uri, columns, count=shard.records if counted else None):
+        if wanted is None or place in wanted:
             yield _picture(source.uri, place, row, max_bytes, columns, keep_caption=counted)
 
 

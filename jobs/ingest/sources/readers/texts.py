@@ -6,30 +6,29 @@ are read one at a time, and a line over the size limit is never held in memory.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import lru_cache, partial
 from itertools import islice
 from typing import Any
 
-from nextscale.infra.errors import one_line
 from nextscale.infra.files.storage import FileInfo
 from nextscale.jobs.ingest.sources import TextRecord
-from nextscale.jobs.ingest.sources.files import is_jsonl, why_damaged
+from nextscale.jobs.ingest.sources.files import is_jsonl
 from nextscale.jobs.ingest.sources.listings.listing import Listing
 from nextscale.jobs.ingest.sources.settings import NemotronCcSource, TextJsonlSource
 from nextscale.jobs.ingest.sources.shards import Shard
+from nextscale.jobs.ingest.sources.table_copies import find_copies
+from nextscale.jobs.ingest.sources.table_reader import FIRST_ROWS, TableRow, iter_table
 from nextscale.jobs.ingest.sources.tabular.columns import column_key
-from nextscale.jobs.ingest.sources.text_files.json_lines import is_json, iter_lines
-from nextscale.jobs.ingest.sources.text_files.lines import packed_copies, read_head, require_text
+from nextscale.jobs.ingest.sources.text_files.json_array import MAX_ELEMENT_BYTES
+from nextscale.jobs.ingest.sources.text_files.json_lines import is_json
+from nextscale.jobs.ingest.sources.text_files.lines import read_head, require_text
 
 WANTED = ".jsonl files"
 
-_ESCAPES = 6
+ESCAPES = 6
 """The maximum number of bytes that JSON's escapes need for one byte of text."""
-_SAMPLE_LINES = 100
-_SAMPLE_BYTES = 8 << 20
 
 _OfFields = Callable[[str, Mapping[str, Any]], TextRecord]
 """A function that builds a text record from the location and the fields of a JSON object."""
@@ -37,7 +36,7 @@ _OfFields = Callable[[str, Mapping[str, Any]], TextRecord]
 
 def list_shards(source: TextJsonlSource | NemotronCcSource, files: Sequence[FileInfo]) -> Listing:
     """Return one shard per JSON file. A plain `.json` is only used if its first records contain a text."""
-    listing, copies, key = Listing(), packed_copies(files), _key(source)
+    listing, copies, key = Listing(), find_copies(files), _key(source)
     for file in files:
         if not is_json(file.uri):
             continue
@@ -45,7 +44,7 @@ def list_shards(source: TextJsonlSource | NemotronCcSource, files: Sequence[File
             listing.append(Shard(f"{len(listing):06d}", (file,)))
         else:
             listing.ignored[file.uri] = copies.get(
-                file.uri, f"JSON without a text in {key!r} in its first {_SAMPLE_LINES} records"
+                file.uri, f"JSON without a text in {key!r} in its first {FIRST_ROWS} records"
             )
     return listing
 
@@ -55,24 +54,33 @@ def read(
 ) -> Iterator[TextRecord]:
     """Yield a text record per line of the shard's file. A damaged file ends with one `damaged` record."""
     record = partial(_record, key=_key(source), max_bytes=max_bytes)
-    return _json_records(shard.files[0].uri, record, max_bytes, wanted)
+    rows = iter_table(shard.files[0].uri, by_line=True, max_row_bytes=ESCAPES * max_bytes)
+    return map_rows(rows, record, wanted)
 
 
-def _json_records(
-    uri: str, record: _OfFields, max_bytes: int, wanted: frozenset[str] | None
+def map_rows(
+    rows: Iterator[TableRow], record: _OfFields, wanted: frozenset[str] | None
 ) -> Iterator[TextRecord]:
-    number = 0
-    try:
-        for line in iter_lines(uri, _ESCAPES * max_bytes):
-            place = f"{uri}#{number:09d}"
-            number += 1
-            if line != b"" and (wanted is None or place in wanted):
-                yield _of_line(place, line, record, max_bytes)
-    except OSError as error:
-        detail = why_damaged(error, f"from line {number} on")
-        place = f"{uri}#{number:09d} damaged"
-        if wanted is None or place in wanted:
-            yield TextRecord(place, reason="damaged", detail=detail)
+    """Yield the text record that `record` builds from each wanted row, or else the reason of the row."""
+    for row in rows:
+        if wanted is not None and row.place not in wanted:
+            continue
+        if row.reason:
+            yield TextRecord(row.place, reason=row.reason, detail=row.detail)
+        else:
+            yield replace(record(row.place, row.cells), cells=row.cells)
+
+
+def may_have_rows(
+    file: FileInfo, fits: Callable[[Mapping[str, Any]], bool], expected: Sequence[str] = ()
+) -> bool:
+    """Return whether any of a table's first rows fits, or damage may hide such rows."""
+    for row in islice(iter_table(file.uri, expected=expected, by_line=True), FIRST_ROWS):
+        if row.reason == "damaged":  # A plain `.json` that breaks off is more likely another document.
+            return not file.uri.lower().endswith(".json")
+        if fits(row.cells):
+            return True
+    return False
 
 
 def _key(source: TextJsonlSource | NemotronCcSource) -> str:
@@ -85,27 +93,10 @@ def _may_have_texts(file: FileInfo, key: str) -> bool:
 
     The result is cached, because discovery repeats.
     """
-    try:
-        lines = islice(iter_lines(file.uri, _SAMPLE_BYTES), _SAMPLE_LINES)
-        record = partial(_record, key=key, max_bytes=_SAMPLE_BYTES)
-        if any(_of_line(file.uri, line, record, _SAMPLE_BYTES).text is not None for line in lines):
-            return True
-    except OSError as error:
-        why_damaged(error, "")
-        return not file.uri.lower().endswith(".json")
+    if may_have_rows(file, lambda cells: _record(file.uri, cells, key, MAX_ELEMENT_BYTES).text is not None):
+        return True
     require_text(read_head(file.uri), file.uri)
     return False
-
-
-def _of_line(place: str, line: bytes | None, record: _OfFields, max_bytes: int) -> TextRecord:
-    if line is None:
-        return TextRecord(place, reason="too_many_bytes", detail=f"the limit is {max_bytes}")
-    try:
-        value: Any = json.loads(line)
-    except (ValueError, RecursionError) as error:
-        return TextRecord(place, reason="not_json", detail=one_line(error))
-    fields = value if isinstance(value, dict) else {}
-    return replace(record(place, fields), cells=fields)
 
 
 def _record(place: str, fields: Mapping[str, Any], key: str, max_bytes: int) -> TextRecord:

@@ -30,15 +30,18 @@ from nextscale.jobs.ingest.sources.settings import (
     UrlSource,
 )
 from nextscale.jobs.ingest.sources.shards import Shard
-from nextscale.jobs.ingest.sources.tabular.columns import find_column
-from nextscale.jobs.ingest.sources.tabular.tables import (
+from nextscale.jobs.ingest.sources.table_copies import find_copies
+from nextscale.jobs.ingest.sources.table_reader import split_table
+from nextscale.jobs.ingest.sources.tabular.columnar import (
     Column,
     Lost,
+    columnar_files,
     count_rows,
+    is_columnar,
     iter_rows,
-    parquet_files,
     read_schema,
 )
+from nextscale.jobs.ingest.sources.tabular.columns import find_column
 from nextscale.jobs.ingest.sources.tabular.values import (
     Row,
     canonical,
@@ -73,13 +76,11 @@ def list_shards(source: UrlSource, files: Sequence[FileInfo]) -> Listing:
     """
     if isinstance(source, UrlListSource):
         return url_tables.list_shards(source, files)
-    shards = Listing(
-        ignored={file.uri: "not Parquet; `kind: urls` reads it" for file in files if is_table(file.uri)}
-    )
-    for file in parquet_files(files):
-        rows = count_rows(file)
-        for start in range(0, rows, source.shard_records):
-            records = 0 if isinstance(source, OmniCorpusSource) else min(source.shard_records, rows - start)
+    others = {file.uri: "not Parquet; `kind: urls` reads it" for file in files if is_table(file.uri)}
+    shards = Listing(ignored=others | find_copies(file for file in files if is_columnar(file.uri)))
+    for file in columnar_files(files):
+        for start, rows in split_table(file, source.shard_records):
+            records = 0 if isinstance(source, OmniCorpusSource) else rows
             shards.append(Shard(f"{len(shards):06d}", (file,), records, start))
     return shards
 

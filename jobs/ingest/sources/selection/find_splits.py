@@ -22,7 +22,6 @@ from nextscale.infra.outputs.splits import TEST, TRAIN, VALIDATION
 from nextscale.jobs.ingest.sources.layouts.tars import is_tar, iter_headers, open_tar
 from nextscale.jobs.ingest.sources.listings.listing import Listing
 from nextscale.jobs.ingest.sources.mapped.cells import as_label, cell
-from nextscale.jobs.ingest.sources.mapped.rows import first_rows, is_any_table, iter_table
 from nextscale.jobs.ingest.sources.selection.cards import Config
 from nextscale.jobs.ingest.sources.selection.split_lists import SplitLists
 from nextscale.jobs.ingest.sources.selection.split_names import (
@@ -36,7 +35,8 @@ from nextscale.jobs.ingest.sources.selection.split_names import (
     may_have_keyword,
 )
 from nextscale.jobs.ingest.sources.selection.split_uses import NO_SPLIT
-from nextscale.jobs.ingest.sources.tabular.tables import count_values, parquet_files
+from nextscale.jobs.ingest.sources.table_reader import first_rows, is_any_table, iter_table
+from nextscale.jobs.ingest.sources.tabular.columnar import count_values, is_columnar
 
 _MAX_SPLITS = 50
 
@@ -169,12 +169,12 @@ def _guess_column(table: FileInfo) -> str | None:
 @lru_cache(maxsize=1 << 12)
 def _count_splits(table: FileInfo, column: str) -> Counter[str]:
     """Count a table's rows by their value in a column. The result is cached, because discovery repeats."""
-    if parquet_files([table]) and (values := count_values(table, column)) is not None:
+    if is_columnar(table.uri) and (values := count_values(table, column)) is not None:
         return sum(
             (Counter({as_label(one) or NO_SPLIT: n}) for one, n in values[: _MAX_SPLITS + 1]), Counter()
         )
     counts = Counter[str]()
-    for row in iter_table(table, with_bytes=False):
+    for row in iter_table(table.uri, with_bytes=False):
         if len(counts) > _MAX_SPLITS:
             break
         if not row.reason:

@@ -13,7 +13,6 @@ from nextscale.infra.outputs.splits import TRAIN
 from nextscale.jobs.ingest.sources.listings.entries import Facts, SplitRule, add_facts
 from nextscale.jobs.ingest.sources.listings.listing import Listing
 from nextscale.jobs.ingest.sources.mapped.cells import has_column, list_columns
-from nextscale.jobs.ingest.sources.mapped.rows import FIRST_ROWS, first_rows, is_any_table
 from nextscale.jobs.ingest.sources.names import is_page
 from nextscale.jobs.ingest.sources.read import SAMPLE_ROWS, sample_cells
 from nextscale.jobs.ingest.sources.selection import find_splits
@@ -37,8 +36,9 @@ from nextscale.jobs.ingest.sources.settings import (
     WebDatasetSource,
     as_names,
 )
-from nextscale.jobs.ingest.sources.survey.file_types import MEDIA, FileType, file_type, format_count
+from nextscale.jobs.ingest.sources.survey.file_types import MEDIA, TABLES, FileType, file_type, format_count
 from nextscale.jobs.ingest.sources.survey.setting import Setting
+from nextscale.jobs.ingest.sources.table_reader import FIRST_ROWS, first_rows, is_any_table
 from nextscale.jobs.ingest.sources.tabular.columns import format_columns
 
 _MASK = "a mask of another image; `include` can select it"
@@ -46,7 +46,6 @@ _TARS_WITHOUT_SPLITS = (
     "all members are training data: folders such as test/ are only searched for if the first member of the "
     "first tar is in a split's folder"
 )
-_TABLES = (FileType.PARQUET, FileType.JSON, FileType.CSV)
 _EXAMPLES = 5
 _SAMPLED_SHARDS = 8
 
@@ -133,7 +132,7 @@ class _FileChoice:
             elif self.setting.has_file_records:
                 is_unread = type_ not in MEDIA and matches_any(path, self._exclude)
             else:
-                is_unread = type_ in _TABLES and self._find_reason(path) is not None
+                is_unread = type_ in TABLES and self._find_reason(path) is not None
             if is_unread:
                 self._unread[path], self._reasons[file.uri] = file, str(self._find_reason(path))
         return [file for file in self.files if file.uri not in self._reasons]

@@ -17,7 +17,7 @@ from nextscale.jobs.ingest.sources.selection.patterns import as_path
 from nextscale.jobs.ingest.sources.selection.split_names import find_keyword
 from nextscale.jobs.ingest.sources.settings import Listed
 from nextscale.jobs.ingest.sources.shards import Shard
-from nextscale.jobs.ingest.sources.tabular.tables import parquet_files, read_schema
+from nextscale.jobs.ingest.sources.tabular.columnar import columnar_files, read_schema
 
 R = TypeVar("R", bound=AnyRecord | Link)
 V = TypeVar("V")
@@ -36,7 +36,7 @@ class RowSelector:
 
     def __init__(self, source: Listed, shard: Shard) -> None:
         self._where = source.where
-        tables = parquet_files(shard.files) if source.where else []
+        tables = columnar_files(shard.files) if source.where else []
         self._where_by_table = {one.uri: add_class_numbers(source.where, read_schema(one)) for one in tables}
         facts = ((file.uri, facts_of(file)) for file in shard.files)
         self._facts = {uri: own for uri, own in facts if "split" in own or "split_by" in own}

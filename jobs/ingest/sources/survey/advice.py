@@ -15,7 +15,7 @@ from nextscale.jobs.ingest.sources.listings.listing import Listing
 from nextscale.jobs.ingest.sources.names import split
 from nextscale.jobs.ingest.sources.settings import WebDatasetSource
 from nextscale.jobs.ingest.sources.survey.contents import DOCUMENTS
-from nextscale.jobs.ingest.sources.survey.file_types import FileType, file_type
+from nextscale.jobs.ingest.sources.survey.file_types import TABLES, FileType, file_type
 from nextscale.jobs.ingest.sources.survey.recognise import Find, recognise
 from nextscale.jobs.ingest.sources.survey.setting import Setting, flow_yaml, set_option
 from nextscale.jobs.ingest.sources.survey.tree import Tree, hub_snapshot
@@ -126,7 +126,7 @@ def _warn_about_documents(setting: Setting, uses: Uses) -> str | None:
     if setting.kind not in ("folder", "webdataset"):
         return None
     is_folder = setting.kind == "folder"
-    types = (FileType.PARQUET, FileType.JSON, FileType.CSV) if is_folder else (FileType.TAR,)
+    types = TABLES if is_folder else (FileType.TAR,)
     files = (file for file in (uses.companions if is_folder else uses.read) if file_type(file.uri) in types)
     for find in recognise(setting.root.folder, islice(files, 1)):
         if find.contents.holds == DOCUMENTS.holds:

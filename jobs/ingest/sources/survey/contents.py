@@ -37,6 +37,8 @@ from nextscale.jobs.ingest.sources.survey.roles import (
     names_local_images,
     with_fetch,
 )
+from nextscale.jobs.ingest.sources.table_reader import iter_table
+from nextscale.jobs.ingest.sources.tabular.columnar import is_columnar
 from nextscale.jobs.ingest.sources.tabular.columns import column_key, format_columns
 from nextscale.jobs.ingest.sources.tabular.list_columns import (
     Rows,
@@ -48,7 +50,7 @@ from nextscale.jobs.ingest.sources.tabular.list_columns import (
 )
 from nextscale.jobs.ingest.sources.tabular.parallel_columns import USUAL_COLUMNS, find_parallel_columns
 from nextscale.jobs.ingest.sources.text_files.delimited import open_table
-from nextscale.jobs.ingest.sources.text_files.json_lines import is_zipped_json, iter_lines
+from nextscale.jobs.ingest.sources.text_files.json_lines import is_zipped_json
 from nextscale.jobs.ingest.sources.text_files.lines import read_head
 
 
@@ -109,8 +111,7 @@ _BY_TYPE = {
     FileType.IMAGE: IMAGES,
     FileType.VIDEO: VIDEOS,
     FileType.ARCHIVE: Contents("", fix="Unpack them first"),
-    FileType.ARROW: Contents("", fix="Convert them to Parquet: datasets.load_from_disk(...).to_parquet(...)"),
-    FileType.SPREADSHEET: Contents("", fix="Save them as CSV"),
+    FileType.SPREADSHEET: Contents("", fix="Save them as CSV or .xlsx"),
     FileType.DATABASE: Contents("", fix="Export their records to WebDataset tars or Parquet"),
 }
 
@@ -172,24 +173,27 @@ def contents_of(file: FileInfo) -> Contents:
                 return _MMC4
             case FileType.ZIP:
                 return _of_zip(file.uri)
-            case FileType.PARQUET:
-                return _of_rows(type_, _parquet_rows(file.uri))
+            case FileType.PARQUET | FileType.ARROW:
+                return _of_rows(FileType.PARQUET, _parquet_rows(file.uri))
             case FileType.JSON:
                 is_array = file.uri.lower().endswith(".json") and read_head(file.uri).lstrip()[:1] != b"{"
                 return _of_rows(type_, _json_rows(file.uri), is_array)
-            case FileType.CSV | FileType.TEXT:
-                return _of_rows(type_, [row.cells for row in islice(open_table(file.uri).rows(), _ROWS)])
+            case FileType.CSV | FileType.WORKBOOK | FileType.TEXT:
+                rows = [row.cells for row in islice(open_table(file.uri).rows(), _ROWS)]
+                return _of_rows(type_ if type_ is FileType.TEXT else FileType.CSV, rows)
             case FileType.OTHER if file.bytes and IMAGE_START.match(storage.read_range(file.uri, 0, 12)):
                 return IMAGES
     except Exception as error:
         why_damaged(error, "")
-        return DAMAGED if type_ is FileType.PARQUET else UNKNOWN
+        return DAMAGED if is_columnar(file.uri) else UNKNOWN
     return _BY_TYPE.get(type_, UNKNOWN)
 
 
 def describes_media(file: FileInfo) -> bool:
     """Return whether a table that `contents_of` takes for texts has a column such as `image_id`."""
-    read_rows = {FileType.JSON: _json_rows, FileType.PARQUET: _parquet_rows}.get(file_type(file.uri))
+    read_rows = (
+        _parquet_rows if is_columnar(file.uri) else {FileType.JSON: _json_rows}.get(file_type(file.uri))
+    )
     try:
         return read_rows is not None and any(
             map(_MEDIA_ID.fullmatch, map(column_key, columns_of(read_rows(file.uri))))
@@ -251,7 +255,7 @@ def _parquet_rows(uri: str) -> Rows:
 
 
 def _json_rows(uri: str) -> Rows:
-    return [_json_object(line or b"") for line in islice(iter_lines(uri, MAX_CAPTION_BYTES), _ROWS)]
+    return [row.cells for row in islice(iter_table(uri, max_row_bytes=MAX_CAPTION_BYTES), _ROWS)]
 
 
 def _json_object(data: bytes) -> dict[str, Any]:

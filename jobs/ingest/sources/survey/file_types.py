@@ -22,6 +22,7 @@ class FileType(StrEnum):
     TEXT = "text file"
     ARCHIVE = "RAR or 7z archive"
     ARROW = "Arrow file"
+    WORKBOOK = "Excel workbook"
     SPREADSHEET = "spreadsheet"
     DATABASE = "database or record file"
     PAGE = "page"
@@ -32,6 +33,7 @@ class FileType(StrEnum):
 
 
 MEDIA = (FileType.IMAGE, FileType.VIDEO)
+TABLES = (FileType.PARQUET, FileType.ARROW, FileType.JSON, FileType.CSV, FileType.WORKBOOK)
 
 _ENDINGS = {
     FileType.IMAGE: " ".join(PICTURES),
@@ -43,7 +45,8 @@ _ENDINGS = {
     FileType.TEXT: " ".join(CAPTIONS),
     FileType.ARCHIVE: "7z rar",
     FileType.ARROW: "arrow feather",
-    FileType.SPREADSHEET: "xlsx xls ods",
+    FileType.WORKBOOK: "xlsm xlsx",
+    FileType.SPREADSHEET: "xls ods",
     FileType.DATABASE: "h5 hdf5 lmdb mdb mds tfrecord tfrecords",
     FileType.DOCUMENT: "bib cff cfg css htm html ini ipynb js log md md5 pdf py rst sh sha256 toml yaml yml",
 }

@@ -8,10 +8,10 @@ from typing import cast
 
 from nextscale.infra.files.storage import FileInfo
 from nextscale.jobs.ingest.sources.mapped.cells import list_columns
-from nextscale.jobs.ingest.sources.mapped.rows import first_rows, is_any_table
 from nextscale.jobs.ingest.sources.settings import Columns, TableSource
 from nextscale.jobs.ingest.sources.survey.file_types import FileType, file_type
 from nextscale.jobs.ingest.sources.survey.setting import SOURCES, flow_yaml
+from nextscale.jobs.ingest.sources.table_reader import first_rows, is_any_table
 from nextscale.jobs.ingest.sources.tabular.columns import format_columns
 
 _USUAL_ROLES = ("caption", "images")

@@ -1,4 +1,4 @@
-"""Sample the first rows of a Parquet file for recognition, without reading its large binary columns."""
+"""Sample the first rows of a Parquet or Arrow file for recognition, without reading large images."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from nextscale.infra.files import storage
+from nextscale.jobs.ingest.sources.tabular.arrow_files import is_arrow, open_arrow
 from nextscale.jobs.ingest.sources.tabular.list_columns import Rows
 from nextscale.jobs.ingest.sources.tabular.values import holds_pictures, is_list, plain
 
@@ -25,6 +26,11 @@ def sample_parquet(uri: str, count: int) -> Rows:
     values are too short for images, the value is a null byte instead.
     """
     with storage.open_input(uri) as stream:
+        if is_arrow(uri):
+            schema, batches = open_arrow(stream)
+            batch = next(batches, pa.table({})).slice(0, count)
+            batch.validate(full=True)
+            return [dict.fromkeys(schema.names) | row for row in _shorten_rows(batch) or [{}]]
         table = pq.ParquetFile(stream)
         schema = table.schema_arrow
         binary = {one.name: one.type for one in schema if _is_binary(one.type)}
@@ -35,14 +41,18 @@ def sample_parquet(uri: str, count: int) -> Rows:
         names = [name for name in schema.names if name not in unread]
         groups = [0] if binary.keys() - unread.keys() else None
         batch = next(table.iter_batches(count, groups, names, use_threads=False), None) or pa.table({})
-        rows = [
-            {
-                name: _cut(scalar.as_py()) if name in binary else plain(scalar)
-                for name, scalar in zip(names, row, strict=False)
-            }
-            for row in zip(*batch.columns, strict=True)
-        ]
+        rows = _shorten_rows(batch)
     return [dict.fromkeys(schema.names) | row | unread for row in rows or [{}]]
+
+
+def _shorten_rows(batch: pa.RecordBatch) -> list[dict[str, Any]]:
+    return [
+        {
+            one.name: _cut(scalar.as_py()) if _is_binary(one.type) else plain(scalar)
+            for one, scalar in zip(batch.schema, row, strict=True)
+        }
+        for row in zip(*batch.columns, strict=True)
+    ]
 
 
 def _is_binary(type_: pa.DataType) -> bool:

@@ -36,7 +36,7 @@ from nextscale.jobs.ingest.sources.settings import ImageTableSource, OneSource, 
 from nextscale.jobs.ingest.sources.shards import Shard
 from nextscale.jobs.ingest.sources.survey.file_types import format_count
 from nextscale.jobs.ingest.sources.survey.setting import Setting
-from nextscale.jobs.ingest.sources.tabular.tables import count_rows, parquet_files
+from nextscale.jobs.ingest.sources.tabular.columnar import columnar_files, count_rows
 
 EXAMPLES = 5
 
@@ -124,7 +124,7 @@ def _count(setting: Setting, shards: Sequence[Shard]) -> int | None:
     is_by_row = len(files) == len(shards) <= _FOOTERS and not isinstance(
         setting.source, UrlSource | ImageTableSource
     )
-    return sum(map(count_rows, files)) if is_by_row and parquet_files(files) == files else None
+    return sum(map(count_rows, files)) if is_by_row and columnar_files(files) == files else None
 
 
 def _sample(setting: Setting, shard: Shard, most: int) -> list[_SampledRecord]:

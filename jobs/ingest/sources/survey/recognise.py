@@ -22,7 +22,7 @@ from nextscale.jobs.ingest.sources.survey.contents import (
     Contents,
     contents_of,
 )
-from nextscale.jobs.ingest.sources.survey.file_types import MEDIA, FileType, file_type, format_count
+from nextscale.jobs.ingest.sources.survey.file_types import MEDIA, TABLES, FileType, file_type, format_count
 from nextscale.jobs.ingest.sources.survey.pair_folders import find_pairs
 
 _OPENED = 8
@@ -36,7 +36,6 @@ MAX_SUBFOLDERS = 50
 
 _MAX_TABLES = 5000
 """The number of tables of one type above which even `inspect` opens only that many."""
-_TABLES = (FileType.PARQUET, FileType.JSON, FileType.CSV)
 
 FEW = 3
 """The largest number of images, or of text files, that is too small to be taken for a dataset.
@@ -115,7 +114,7 @@ def describe_reached_limits(root: str, files: Sequence[FileInfo], has_tables: bo
             f"its {count:,} subfolders are read as one dataset; datasets of other families are only "
             f"recognised among up to {MAX_SUBFOLDERS} subfolders"
         )
-    if has_tables and sum(file_type(file.uri) in _TABLES for file in files) > _MAX_TABLES:
+    if has_tables and sum(file_type(file.uri) in TABLES for file in files) > _MAX_TABLES:
         yield f"only {_MAX_TABLES:,} tables are opened for recognition, so other data may be read too"
 
 
@@ -166,7 +165,7 @@ def _finds(root: str, type_: FileType, files: list[FileInfo], every_table: bool)
 
     Unless `every_table` applies, only a sample of the files is opened.
     """
-    step = math.ceil(len(files) / (_MAX_TABLES if every_table and type_ in _TABLES else _OPENED))
+    step = math.ceil(len(files) / (_MAX_TABLES if every_table and type_ in TABLES else _OPENED))
     found = storage._concurrently(_contents, files[::step], root)
     groups: dict[Contents, list[FileInfo]] = defaultdict(list)
     for start, contents in zip(range(0, len(files), step), found, strict=True):

@@ -1,1 +1,1 @@
-"""This package reads Parquet rows (`tables.py`), converts cells, and finds columns by name or by content."""
+"""This package reads Parquet and Arrow files (`columnar.py`), converts cells, and finds columns."""

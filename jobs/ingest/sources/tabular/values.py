@@ -116,6 +116,34 @@ def _bare(scalar: Any) -> Any:
     return None
 
 
+def to_rows(batch: pa.RecordBatch) -> list[dict[str, Any]]:
+    """Convert a batch to rows of Python values. Invalid UTF-8 in a string becomes lone surrogates."""
+    try:
+        return list(batch.to_pylist())
+    # Converting value by value is slow, but a bad value then does not affect the others.
+    except (ValueError, OverflowError, KeyError):
+        rows = zip(*batch.columns, strict=True)
+        return [dict(zip(batch.schema.names, map(_to_python, row), strict=True)) for row in rows]
+
+
+def _to_python(scalar: Any) -> Any:
+    scalar = _bare(scalar)
+    if scalar is None:
+        return None
+    if is_text(scalar.type):
+        return scalar.as_buffer().to_pybytes().decode("utf-8", "surrogateescape")
+    # Elements are converted one by one, so that a bad value does not affect the others.
+    if is_list(scalar.type):
+        return [_to_python(one) for one in scalar.values]
+    try:
+        if pa.types.is_struct(scalar.type):
+            return {name: _to_python(one) for name, one in scalar.items()}
+        return scalar.as_py()
+    except (ValueError, OverflowError, KeyError):
+        # Examples are a year beyond 9999, an unknown time zone, and two fields with the same name.
+        return None
+
+
 def metadata_json(row: Row, without: Collection[str]) -> str | None:
     """Serialise a row's columns, except those in `without`, as JSON. Null and binary values are omitted."""
     values = {name: plain(scalar) for name, scalar in row.items() if name not in without}

@@ -9,6 +9,8 @@ from dataclasses import dataclass
 from itertools import islice
 from typing import Any
 
+from nextscale.jobs.ingest.sources.names import PICTURES, VIDEOS
+
 MAX_ROW_BYTES = 1 << 20
 MAX_ROW_LINES = 1000
 
@@ -27,6 +29,8 @@ class Dialect:
     separator: str
     width: int
     spaced: bool = False
+    is_exact: bool = False
+    """Whether the quoting is known to be right. Cells beyond the last column are then unnamed notes."""
 
 
 def is_location(cell: str) -> bool:
@@ -48,6 +52,16 @@ def parse_row(lines: Iterable[str | None], dialect: Dialect) -> tuple[int, list[
     first = next(rest)
     if first is None:
         return 1, [], f"a line of more than {MAX_ROW_BYTES} bytes"
+    # Most lines have no quote, and splitting them takes less time than building a parser.
+    is_plain = '"' not in first and not dialect.spaced and len(first) < csv.field_size_limit()
+    if is_plain and len(cells := _split(first, dialect)) == dialect.width > 1:
+        return 1, cells, None
+    return _parse_quoted(first, rest, dialect)
+
+
+def _parse_quoted(
+    first: str, rest: Iterator[str | None], dialect: Dialect
+) -> tuple[int, list[str], str | None]:
     taken = [first]
     try:
         cells = next(_reader(_take_row_lines(taken, rest, dialect.width), dialect, strict=True))
@@ -55,7 +69,12 @@ def parse_row(lines: Iterable[str | None], dialect: Dialect) -> tuple[int, list[
         if "field limit" in str(error) and len(taken) == 1:
             return 1, [], f"a cell of more than {csv.field_size_limit()} characters"
         cells = None
-    if cells is not None and len(taken) > 1 and _swallows_rows(taken, cells, dialect):
+    if (
+        cells is not None
+        and len(taken) > 1
+        and not dialect.is_exact
+        and _swallows_rows(taken, cells, dialect)
+    ):
         cells = None
     if cells is not None and _fits(cells, dialect):
         return len(taken), cells[: dialect.width], None
@@ -91,7 +110,7 @@ def _take_row_lines(taken: list[str], rest: Iterator[str | None], width: int) ->
 
 def _fits(cells: list[str], dialect: Dialect) -> bool:
     """Return whether a row has no more cells than the table has columns, ignoring trailing empty cells."""
-    if len(cells) <= dialect.width:
+    if len(cells) <= dialect.width or dialect.is_exact:
         return True
     # In `a.jpg,a cat, asleep,` the empty cell belongs to the last column, and a comma in the text has pushed
     # it out.
@@ -113,7 +132,13 @@ def _swallows_rows(lines: list[str], cells: list[str], dialect: Dialect) -> bool
     # A multi-line text may have a comma in each line, but rarely a file name or URL in the same column as the
     # first line.
     ends = [end for end in (0, -1) if len(first) >= dialect.width and is_location(first[end].strip('"'))]
-    return any(is_location(row[end].strip('"')) for row in rows for end in ends)
+    return any(_names_media(row[end].strip('"')) for row in rows for end in ends)
+
+
+def _names_media(cell: str) -> bool:
+    """Return whether a cell is a URL or the name of an image or video, unlike `np.array`."""
+    found = _LOCATION.fullmatch(cell.strip()) if len(cell) < 4096 else None
+    return found is not None and (found["ending"] is None or found["ending"].lower() in PICTURES | VIDEOS)
 
 
 def _parse_nonstandard(line: str, dialect: Dialect) -> list[str] | None:

@@ -52,19 +52,22 @@ class _Row:
         return any(map(is_location, self.cells))
 
 
-def sniff(lines: Sequence[str], expected: Collection[str], is_table: bool) -> Sniffed:
+def sniff(lines: Sequence[str], expected: Collection[str], is_table: bool, is_exact: bool) -> Sniffed:
     """Detect a table's separator, header and number of columns from its first lines.
 
     Args:
         lines: the first lines, with their line ends.
         expected: the names that the table's columns may have.
         is_table: whether the file has a table's extension, and not that of a plain list.
+        is_exact: whether the lines are known to be standard CSV with commas.
     """
     declared = _DECLARED.fullmatch(lines[0]) if lines else None
     top = 1 if declared else 0
-    samples = {one: _sample(lines, top, one) for one in ([declared[1]] if declared else _SEPARATORS)}
-    likeliest = _likeliest_separator(samples, lines, _ONE_FILE_URL if is_table else _ONE_URL)
-    samples[NO_SEPARATOR] = _sample(lines, top, NO_SEPARATOR)
+    separators = [","] if is_exact else [declared[1]] if declared else _SEPARATORS
+    samples = {one: _sample(lines, top, one, is_exact) for one in separators}
+    one_url = _ONE_FILE_URL if is_table else _ONE_URL
+    likeliest = "," if is_exact else _likeliest_separator(samples, lines, one_url)
+    samples[NO_SEPARATOR] = samples[","] if is_exact else _sample(lines, top, NO_SEPARATOR, is_exact)
     separator, header = _named_header(samples, set(map(column_key, expected)) - {""}, likeliest)
     rows = samples[separator]
     if not rows:
@@ -75,6 +78,9 @@ def sniff(lines: Sequence[str], expected: Collection[str], is_table: bool) -> Sn
     model = [header] if header else below
     spaced = all(len(row.cells) > 1 and all(cell[:1] in ("", " ") for cell in row.cells[1:]) for row in model)
     dialect = Dialect(separator, width, spaced)
+    if is_exact:  # A workbook's rows end at their last value.
+        separator, spaced = ",", False
+        dialect = Dialect(",", width if header else max(len(row.cells) for row in rows), is_exact=True)
     notes = (
         [] if separator in (",", NO_SEPARATOR) else [f"separated by {_SEPARATORS.get(separator, separator)}"]
     )
@@ -93,10 +99,12 @@ def sniff(lines: Sequence[str], expected: Collection[str], is_table: bool) -> Sn
     return Sniffed(dialect, names[:width], first_row, tuple(notes))
 
 
-def _sample(lines: Sequence[str], start: int, separator: str) -> list[_Row]:
+def _sample(lines: Sequence[str], start: int, separator: str, is_exact: bool) -> list[_Row]:
     rows: list[_Row] = []
     while start < len(lines) and len(rows) < _SAMPLE_ROWS:
-        used, cells, problem = parse_row(islice(lines, start, None), Dialect(separator, _ANY_WIDTH))
+        used, cells, problem = parse_row(
+            islice(lines, start, None), Dialect(separator, _ANY_WIDTH, is_exact=is_exact)
+        )
         if problem or any(map(str.strip, cells)):
             rows.append(_Row(start, start + used, cells or lines[start].rstrip("\r\n").split(separator)))
         start += used

@@ -26,11 +26,12 @@ from nextscale.jobs.ingest.sources.text_files.lines import (
     require_text,
     whole_lines,
 )
+from nextscale.jobs.ingest.sources.text_files.workbooks import is_workbook
 
 _TABLE = re.compile(r".*\.(csv|tsv|tab|psv)(\.(gz|zst|zstd|bz2|xz))?", re.IGNORECASE | re.DOTALL)
 
 
-@dataclass(frozen=True)
+@dataclass(slots=True)
 class Row:
     """A row of a delimited table, with its cells or the reason why it cannot be read.
 
@@ -103,8 +104,8 @@ class Table:
 
 
 def is_table(uri: str) -> bool:
-    """Return whether a file name has the extension of a delimited table, compressed or not."""
-    return _TABLE.fullmatch(uri) is not None
+    """Return whether a file name has the extension of a delimited table, compressed or not, or a workbook."""
+    return _TABLE.fullmatch(uri) is not None or is_workbook(uri)
 
 
 def open_table(uri: str, expected: Collection[str] = (), opener: Opener | None = None) -> Table:
@@ -116,14 +117,15 @@ def open_table(uri: str, expected: Collection[str] = (), opener: Opener | None =
         opener: the function that opens a file that is not directly in storage, such as a zip member.
 
     Raises:
-        UserError: the file is not text, but a workbook or a Git LFS pointer, for example.
+        UserError: the file is not text, but a Git LFS pointer, for example.
+        WorkbookError: the file is a workbook that does not give one table.
         OSError: the file cannot be read at the moment.
     """
     head = whole_lines(read_head(uri, opener))
     require_text(head, uri)
     mark = len(codecs.BOM_UTF8) if head.startswith(codecs.BOM_UTF8) else 0
     decode, lines = line_decoder(head[mark:]), head[mark:].splitlines(keepends=True)
-    found = sniff([_text(line, decode) for line in lines], expected, is_table(uri))
+    found = sniff([_text(line, decode) for line in lines], expected, is_table(uri), is_workbook(uri))
     names = found.header or [str(number + 1) for number in range(found.dialect.width)]
     columns = tuple(name.strip().encode("utf-8", "replace").decode() for name in names)
     first_row = mark + sum(map(len, lines[: found.first_row]))

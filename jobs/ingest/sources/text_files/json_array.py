@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from dataclasses import dataclass
-from typing import IO, Any
+from typing import IO
 
 MAX_ELEMENT_BYTES = 8 << 20
 """The maximum size of one array element. A longer element counts as damage, and ends the file.
@@ -24,39 +24,6 @@ class DamagedError(Exception):
 
     problem: str
     offset: int
-
-
-@dataclass(frozen=True)
-class Element:
-    """A parsed element of a JSON array, with its byte offset in the file."""
-
-    offset: int
-    value: Any
-
-
-def iter_elements(stream: IO[bytes], start: int = 0) -> Iterator[Element]:
-    """Yield the elements of a JSON array file in order, from the element at byte `start` on.
-
-    A `start` of 0 reads the whole array.
-
-    Raises:
-        DamagedError: the file is not an array, is cut off, has data after the array, or has an element larger
-            than `MAX_ELEMENT_BYTES`.
-    """
-    stream.seek(start)
-    text = _Text(stream, start)
-    if not start:
-        if text.skip_to() != "[":
-            raise DamagedError("not a JSON array", 0)
-        text.position += 1
-    for offset, data in _elements(text):
-        try:
-            value = json.loads(data)
-        except ValueError as error:
-            raise DamagedError("not UTF-8", offset) from error
-        yield Element(offset, value)
-    if text.skip_to():
-        raise DamagedError("extra data after the end of the array", text.offset)
 
 
 def iter_json_values(

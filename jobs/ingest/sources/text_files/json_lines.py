@@ -57,25 +57,17 @@ def _open_zipped(uri: str) -> Iterator[IO[bytes]]:
         raise OSError(str(error)) from error
 
 
-def iter_lines(uri: str, limit: int, opener: Opener | None = None) -> Iterator[bytes | None]:
-    """Yield the unparsed UTF-8 text of each JSON record in a file.
-
-    A blank line gives empty bytes, and a record of more than `limit` bytes gives None. A line of unknown
-    encoding is yielded unchanged. Inside an array, a record that is not valid JSON counts as damage to the
-    file.
-
-    Raises:
-        OSError: the file is damaged, or cannot be read at the moment. `why_damaged` distinguishes the two.
-    """
-    return (text for _, text in iter_records(uri, limit, 0, opener))
-
-
 def iter_records(
     uri: str, limit: int, start: int = 0, opener: Opener | None = None
 ) -> Iterator[tuple[int, bytes | None]]:
     """Yield the byte offset and the text of each JSON record, from the record at offset `start` on.
 
-    A `start` of 0 reads the whole file. See `iter_lines` for the texts and the errors.
+    A `start` of 0 reads the whole file. The text is in UTF-8, or unchanged if its encoding is unknown. A
+    blank line gives empty bytes, and a record of more than `limit` bytes gives None. Inside an array, a
+    record that is not valid JSON counts as damage to the file.
+
+    Raises:
+        OSError: the file is damaged, or cannot be read at the moment. `why_damaged` distinguishes the two.
     """
     opener = opener or (_open_zipped if is_zipped_json(uri) else None)
     head = read_head(uri, opener)

@@ -1,23 +1,23 @@
 """Read the lines of a text file of any size, compression, encoding and kind of line end.
 
 Offsets count the bytes of the content: after decompression, and in UTF-8 if the file is in UTF-16 or UTF-32.
+The content of an Excel workbook is its sheet as CSV.
 """
 
 from __future__ import annotations
 
 import codecs
 import io
-import re
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from typing import IO, Any
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.files.git_lfs import POINTER, pointer_error
-from nextscale.infra.files.storage import FileInfo
 from nextscale.infra.files.text import wide_encoding
 from nextscale.jobs.ingest.sources.files import DAMAGE, codec_of, unpacked, why_damaged
+from nextscale.jobs.ingest.sources.text_files.workbooks import is_workbook, open_workbook
 
 Opener = Callable[[str], AbstractContextManager[IO[bytes]]]
 """A function that opens a location, such as a member of an archive, as a seekable stream."""
@@ -26,9 +26,11 @@ HEAD_BYTES = 1 << 16
 """The number of bytes at the start of a file from which its encoding and format are detected."""
 
 _BLOCK = 1 << 20
-_PACKED = re.compile(r"\.(gz|zst|zstd|bz2|xz)\Z", re.IGNORECASE)
 _NO_TEXT = {
-    b"PK\x03\x04": ("an Excel workbook, a Word document or a zip file", "Save it as CSV or plain text"),
+    b"PK\x03\x04": (
+        "an Excel workbook, a Word document or a zip file",
+        "Save it as CSV or plain text, or name it .xlsx",
+    ),
     b"\xd0\xcf\x11\xe0": ("an Excel workbook or a Word document", "Save it as CSV or plain text"),
     b"{\\rtf1": ("rich text", "Save it as plain text"),
     b"PAR1\x15": ("a Parquet file", "Give it the extension .parquet"),
@@ -42,7 +44,8 @@ def open_content(uri: str, start: int = 0, opener: Opener | None = None) -> Iter
     A compressed or converted file is read from its beginning to reach the offset. Damage raises an error in
     `DAMAGE`.
     """
-    with (opener or storage.open_input)(uri) as raw:
+    with (opener or storage.open_input)(uri) as file:
+        raw = open_workbook(file, uri) if is_workbook(uri) else file
         stream: Any = unpacked(raw)
         is_plain = stream is raw
         if is_plain:
@@ -91,13 +94,6 @@ def require_text(head: bytes, uri: str) -> None:
     for magic, (what, fix) in _NO_TEXT.items():
         if head.startswith(magic):
             raise UserError(f"{what}, not a text file as its extension suggests", uri, fix)
-
-
-def packed_copies(files: Sequence[FileInfo]) -> dict[str, str]:
-    """Map each compressed duplicate, such as `a.csv.gz` next to `a.csv`, to the reason to ignore it."""
-    uris = {file.uri for file in files}
-    copies = (file.uri for file in files if _PACKED.search(file.uri) and _PACKED.sub("", file.uri) in uris)
-    return dict.fromkeys(copies, "the compressed copy of a file next to it")
 
 
 def whole_lines(head: bytes) -> bytes:

@@ -86,7 +86,7 @@ def test_no_file_is_lost_whatever_lies_around(tmp_path, kind):
         (["b.txt", "c.txt", "d.txt", "e.txt"], "4 of 5 files look like data"),
         (["b.mp4"], "They are read with `kind: folder` in sources.video"),
         (["b.7z"], "Unpack them"),
-        (["data-00000-of-00001.arrow", "state.json"], "Convert them to Parquet"),
+        (["b.ods"], "Save them as CSV or .xlsx"),
     ],
 )
 def test_only_data_is_warned_about(tmp_path, names, warning):

@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nextscale.jobs.ingest.sources.text_files import json_array
-from nextscale.jobs.ingest.sources.text_files.json_array import DamagedError, iter_elements
+from nextscale.jobs.ingest.sources.text_files.json_array import DamagedError, iter_json_values
 
 VALUES = st.recursive(
     st.none() | st.booleans() | st.integers() | st.text(),
@@ -29,28 +29,25 @@ def test_elements_are_those_of_the_whole_file_whatever_the_blocks(
     data = before + json.dumps(values, indent=indent, ensure_ascii=ascii_only).encode("utf-8", "replace")
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(json_array, "_BLOCK", block)
-        found = list(iter_elements(io.BytesIO(data)))
-        assert [element.value for element in found] == json.loads(data.decode("utf-8-sig"))
-        for number, element in enumerate(found):
-            again = list(iter_elements(io.BytesIO(data), element.offset))
+        found = list(iter_json_values(io.BytesIO(data)))
+        assert [json.loads(text) for _, text in found] == json.loads(data.decode("utf-8-sig"))
+        for number, (offset, _) in enumerate(found):
+            again = list(iter_json_values(io.BytesIO(data[offset:]), offset, in_array=True))
             assert again == found[number:]
 
 
 @pytest.mark.parametrize(
     ("data", "good", "problem"),
     [
-        (b"", 0, "not a JSON array"),
-        (b'{"a": 1}', 0, "not a JSON array"),
         (b'[{"a": 1}, {"a"', 1, "not JSON, or truncated"),
         (b'[{"a": 1}, ', 1, "truncated"),
         (b'[{"a": 1} {"a": 2}]', 1, "no comma between elements"),
         (b'[{"a": 1}, nonsense]', 1, "not JSON, or truncated"),
-        (b'[1, "\xff"]', 1, "not UTF-8"),
         (b"[1, " + b"[" * 100_000 + b"]", 1, "nested too deeply"),
     ],
 )
 def test_what_comes_before_a_damage_is_given(data: bytes, good: int, problem: str) -> None:
-    elements = iter_elements(io.BytesIO(data))
+    elements = iter_json_values(io.BytesIO(data))
     for _ in range(good):
         next(elements)
     with pytest.raises(DamagedError, match=problem):
@@ -62,5 +59,5 @@ def test_an_element_beyond_the_limit_is_damage_and_not_held(monkeypatch: pytest.
     monkeypatch.setattr(json_array, "_BLOCK", 1000)
     stream = io.BytesIO(b'["' + b"x" * 1_000_000 + b'"]')
     with pytest.raises(DamagedError, match="no complete JSON element within 5000 bytes"):
-        list(iter_elements(stream))
+        list(iter_json_values(stream))
     assert stream.tell() < 10_000

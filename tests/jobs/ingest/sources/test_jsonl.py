@@ -160,7 +160,7 @@ def test_bad_lines_are_records_with_reasons(folder: Path) -> None:
         "{": "not_json",
         "[1]": "not_json",
         "[" * 100_000: "not_json",
-        '"' + "x" * (5 << 20) + '"': "not_json",
+        '"' + "x" * (5 << 20) + '"': "too_many_bytes",
         '{"caption": "a"}': "no_image",
         '{"image": 7}': "no_image",
         '{"image": "images/none.jpg"}': "missing_file",

@@ -79,7 +79,6 @@ def test_the_usual_forms_give_the_same_turns(row, tmp_path):
     ("row", "why"),
     [
         ({"text": "a"}, "no list of messages"),
-        ([1], "no list of messages"),
         ({"messages": ["a"]}, "not an object"),
         (chat(SYSTEM, USER), "no assistant message"),
         (chat(USER, ("assistant", None)), "assistant is empty"),

@@ -103,7 +103,7 @@ def test_the_words_are_those_of_the_last_turn(tmp_path: Path) -> None:
         ({"image": ["a.png", "b.png"], "conversations": [{"from": "human"}]}, "bad_record"),
         ({"image": ["a.png", "b.png"], "conversations": [{"from": "human", "value": 3}]}, "bad_record"),
         ("a text", "bad_record"),
-        (None, "bad_record"),
+        (None, "not_json"),
     ],
 )
 def test_a_record_that_is_no_readable_edit_says_why(tmp_path: Path, record: object, reason: str) -> None:
