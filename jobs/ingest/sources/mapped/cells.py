@@ -6,12 +6,14 @@ import ast
 import base64
 import json
 import re
-from collections.abc import Iterable, Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
+from functools import lru_cache
 from typing import Any
 
 from nextscale.jobs.ingest.sources import caption_text, json_caption
 from nextscale.jobs.ingest.sources.names import PICTURES, split
+from nextscale.jobs.ingest.sources.tabular.columns import column_key
 
 Media = bytes | str
 """An image or video as a table holds it: its bytes, its path or its URL."""
@@ -55,9 +57,21 @@ def list_columns(cells: Mapping[str, Any]) -> list[str]:
     return names
 
 
-def top_column(columns: Iterable[str], name: str) -> str | None:
-    """Return the column that a name such as `description.item` starts with, or None if there is none."""
-    return max((one for one in columns if f"{name}.".startswith(f"{one}.")), key=len, default=None)
+def top_column(columns: Collection[str], name: str) -> str | None:
+    """Return the column that a name such as `description.item` starts with, or None if there is none.
+
+    If no column is spelled exactly so, the only one that differs in case, spaces or punctuation is returned.
+    """
+    return _match_column(tuple(columns), name)
+
+
+@lru_cache(maxsize=1 << 10)
+def _match_column(columns: tuple[str, ...], name: str) -> str | None:
+    if exact := [one for one in columns if f"{name}.".startswith(f"{one}.")]:
+        return max(exact, key=len)
+    key = column_key(name.partition(".")[0])
+    similar = [one for one in columns if key and "." not in one and column_key(one) == key]
+    return similar[0] if len(similar) == 1 else None
 
 
 def parse_nested(value: Any) -> Any:
@@ -139,8 +153,10 @@ def _find(value: Any, name: str) -> Any:
         return _MISSING
     if name in value:
         return value[name]
-    top = top_column(map(str, value), name)
-    return _MISSING if top is None else _find(value.get(top), name[len(top) + 1 :])
+    if (top := top_column(list(map(str, value)), name)) is None:
+        return _MISSING
+    inner = name.split(".")[top.count(".") + 1 :]
+    return _find(value.get(top), ".".join(inner)) if inner else value.get(top)
 
 
 def _one_medium(value: Any) -> Media | None:

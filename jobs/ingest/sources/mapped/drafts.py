@@ -133,7 +133,8 @@ def draft_dialogue(row: TableRow, columns: DialogueColumns, *, null_is_text: boo
         turns, inline = parse_dialogue(value, len(listed), system)
     except ValueError as error:
         return draft.reject("no_dialogue", str(error))
-    others = {name: one for name, one in cells.items() if name not in columns.names()}
+    mapped = {top_column(cells, name) for name in columns.names() if "." not in name}
+    others = {name: one for name, one in cells.items() if name not in mapped}
     if objection := find_objection(others, turns):
         return draft.reject("no_dialogue", objection)
     if not listed and not inline:

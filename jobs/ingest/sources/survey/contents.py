@@ -354,6 +354,8 @@ def _of_other_rows(type_: FileType, rows: Rows) -> Contents:
         readings := [one for one in guess_captioned(rows, []) if "caption" in one.columns]
     ):
         return _of_readings(readings, rows)
+    if found is UNKNOWN and type_ is FileType.CSV and not rows:
+        return Contents("no rows", fix="Export the table again")
     if found is UNKNOWN and type_ in (FileType.PARQUET, FileType.CSV):
         return Contents(f"the columns {format_columns(names)}", fix=UNKNOWN_COLUMNS)
     return found

@@ -127,7 +127,7 @@ def _swallows_rows(lines: list[str], cells: list[str], dialect: Dialect) -> bool
     """Guess whether a multi-line row is really several rows, joined by stray quotes that happen to match."""
     first, *others = (_split(line, dialect) for line in lines)
     rows = [row for row in others if len(row) >= dialect.width]
-    if len(cells) != dialect.width:
+    if len(cells) < dialect.width or not _fits(cells, dialect):
         return bool(rows)
     # A multi-line text may have a comma in each line, but rarely a file name or URL in the same column as the
     # first line.

@@ -188,3 +188,27 @@ def test_a_workbook_that_unpacks_beyond_the_limit_is_refused(tmp_path, monkeypat
         archive.writestr("padding.xml", " " * 100_000)
     with pytest.raises(UserError, match="over 100,000 bytes"):
         records(tmp_path, "text", {"a.xlsx": data.getvalue()}, columns={"text": "caption"})
+
+
+@pytest.mark.parametrize("ending", FORMATS)
+def test_columns_match_in_any_case(tmp_path, ending):
+    rows = [{"File Name": "0.png", "CAPTION": "a kite", "score": 1}]
+    files = {f"a.{ending}": FORMATS[ending](rows), **IMAGES}
+    (found,) = records(tmp_path, "t2i", files, columns={"image": "file_name", "caption": "caption"})
+    assert (found.image, found.caption, found.metadata) == (IMAGES["0.png"], "a kite", '{"score":1}')
+
+
+def test_two_other_spellings_of_a_column_are_refused(tmp_path):
+    with pytest.raises(UserError, match="columns found: Text, TEXT"):
+        records(tmp_path, "text", {"a.csv": "Text,TEXT\nx,y\n"}, columns={"text": "text"})
+
+
+def test_a_trailing_separator_leaves_a_cell_of_several_lines_whole(tmp_path):
+    files = {"a.csv": 'id,topic,text,\n1,code,"Use this:\n    load, then plot",\n2,prose,b,\n'}
+    found = records(tmp_path, "text", files, columns={"text": "text"})
+    assert [one.text for one in found] == ["Use this:\n    load, then plot", "b"]
+
+
+def test_a_table_with_only_a_header_says_so(tmp_path):
+    with pytest.raises(UserError, match="1 CSV or TSV file with no rows"):
+        records(tmp_path, "text", {"a.csv": "id,text\n"}, columns={"text": "text"})
