@@ -97,6 +97,7 @@ _DOCUMENTS = {
     "portion": "The portion of the mixture that it belongs to.",
     "cost": "FLOPs of its forward pass.",
     "packs": "The packs that contain it.",
+    "piece": "Its number among the pieces of a text that is too long for a pack.",
 }
 
 _STEPS = {

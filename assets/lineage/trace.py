@@ -175,10 +175,14 @@ def trace_records(
             tokens[format_id(row["sample_id"])].append(_token_row(place, row))
     for place in home.reading("packing", [place.folder for place in extracted]):
         stored = _PackFiles(place)
+        # The pieces of a long text have one row each, and are shown together if they share their outcome.
+        outcomes = defaultdict[tuple[int, str, str, str | None], list[int]](list)
         for row in catalogue_rows(place, wanted, ["sample_id", "source", "status", "reason", "packs"]):
-            packs = tuple(pack for pack in map(stored.find, row["packs"]) if pack is not None)
-            packed[format_id(row["sample_id"])].append(
-                Packed(place.asset.key, place.folder, row["source"], row["status"], row["reason"], packs)
+            outcomes[row["sample_id"], row["source"], row["status"], row["reason"]] += row["packs"]
+        for (id_, source, status, reason), held in outcomes.items():
+            packs = tuple(pack for pack in map(stored.find, held) if pack is not None)
+            packed[format_id(id_)].append(
+                Packed(place.asset.key, place.folder, source, status, reason, packs)
             )
     corrected = {one for place in home.curated for one in place.upstream.get(place.asset.corrects, ())}
     found = []

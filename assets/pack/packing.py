@@ -21,13 +21,13 @@ from nextscale.assets.checks import Check, Published, Verdict, no_problems
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.selection import select
 from nextscale.assets.tokenize.tokens import TOKENIZER, tokens_read
-from nextscale.infra.families import SOURCE_SPECS
+from nextscale.infra.families import SOURCE_SPECS, TEXT_ONLY
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import parse_id
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.stage_packs import find_rebalancing, have_equal_packs
 from nextscale.jobs.curate.scores.settings import score_key
-from nextscale.jobs.pack.settings import _COMPOSED, LEFT_OUT, USAGE, PackSettings
+from nextscale.jobs.pack.settings import _COMPOSED, LEFT_OUT, PIECE, USAGE, PackSettings
 
 PACKS, HELD_OUT = "data/packs-", "data/held-out-"
 """The path prefixes of the files with training packs, and of the files with held-out (validation) packs."""
@@ -36,6 +36,8 @@ TOLERANCE = 0.01
 """The amount by which a portion's fraction of the tokens may differ from the recipe's mixture."""
 
 _TRAINING_FOLDER = re.compile(r"checkpoints/[^/]+/[0-9a-f]{16}")
+
+_LONG_TEXTS = "texts that are too long for a pack are cut into pieces, instead of being left out"
 
 _ROUNDING = 1e-9
 _MIX = np.uint64(0x9E3779B97F4A7C15)
@@ -70,6 +72,7 @@ def assets(
         else set()
     )
     measured = [one.measuring_stage for one in SOURCE_SPECS.values() if one.measuring_stage in behind]
+    has_texts = any(one.family in TEXT_ONLY for one in recipe.packed_stages[stage].portions.values())
     return [
         JobAsset(
             key=f"packs/{stage}",
@@ -93,7 +96,8 @@ def assets(
                 *([EVERY_FAMILY] if leaves_out else []),
             ),
             thresholds={"packs_per_step": True, "packing": {"min_balance"}},
-            version="8",
+            version="9" if has_texts else "8",
+            corrections={"9": _LONG_TEXTS} if has_texts else {},
             added={"8": (*earlier, *measured, "ancestors")},
         )
     ]
@@ -175,16 +179,17 @@ def _packs(
 
 def _nothing_lost(output: Published) -> Verdict:
     counts, handed_on = output.manifest.counts, output.handed_on()
-    rows, allowed = 0, _allowed_repeats(output)
+    rows, documents_in, allowed = 0, 0, _allowed_repeats(output)
     statuses: Counter[str] = Counter()
     problems: list[str] = []
     listed, packed = np.zeros(3, np.uint64), np.zeros(3, np.uint64)
-    for batch in _catalogue(output, "sample_id", "status", "reason", "portion", "packs"):
+    for batch in _catalogue(output, "sample_id", "status", "reason", "portion", "packs", PIECE):
         ids, times = batch["sample_id"].to_numpy(), pc.list_value_length(batch["packs"]).to_numpy()
         reasons = np.array([reason or "kept" for reason in batch["reason"].to_pylist()], object)
-        rows += len(batch)
+        pieces = batch[PIECE].fill_null(0).to_numpy() if PIECE in batch.schema.names else np.zeros(len(batch))
+        rows, documents_in = rows + len(batch), documents_in + int((pieces <= 1).sum())
         statuses.update(reasons)
-        problems += _wrong_rows(batch, ids, times, allowed)
+        problems += _wrong_rows(batch, ids, times, allowed, pieces <= 1)
         repeats = np.arange(times.sum()) - np.repeat(np.cumsum(times) - times, times)
         packs = batch["packs"].flatten().to_numpy()
         held_out = np.repeat(reasons == "held_out", times)
@@ -198,7 +203,7 @@ def _nothing_lost(output: Published) -> Verdict:
         problems.append(f"the catalogue lists {listed[0]} placements, the packs have {packed[0]} others")
     if listed[2] != packed[2]:
         problems.append("the repeats in the packs are not numbered from 0 for every document")
-    if not rows == counts.total == handed_on:
+    if rows != counts.total or documents_in != handed_on:
         problems.append(f"{handed_on} documents were passed on, {counts.total} counted, {rows} listed")
     if statuses != Counter(counts.rejected) + Counter(kept=counts.kept):
         problems.append(f"the catalogue says {dict(statuses)}, the manifest {counts.describe()}")
@@ -223,17 +228,20 @@ def _allowed_repeats(output: Published) -> dict[str, int]:
     return {name: times + 1 for name, times in fewest.items()}
 
 
-def _wrong_rows(batch: pa.RecordBatch, ids: Values, times: Values, allowed: dict[Any, int]) -> list[str]:
+def _wrong_rows(
+    batch: pa.RecordBatch, ids: Values, times: Values, allowed: dict[Any, int], is_first: Values
+) -> list[str]:
     """Return a message for each catalogue row whose document is packed too often or too rarely.
 
     A kept document must be listed once, and packed at least once but no more often than its portion allows. A
-    held-out document may be in one pack. Any other document must be in none.
+    held-out document may be in one pack. Any other document must be in none. Of the rows of a long
+    text, `is_first` marks only the first piece.
     """
     kept = np.array(batch["status"].to_pylist()) == "kept"
     held_out = np.array(batch["reason"].to_pylist(), object) == "held_out"
     most = np.array([allowed.get(portion, 1) for portion in batch["portion"].to_pylist()])
     # Rows with the same id are always in the same catalogue file.
-    found, numbers = np.unique(ids[kept], return_counts=True)
+    found, numbers = np.unique(ids[kept & is_first], return_counts=True)
     rules = (
         (kept & (times == 0), "is kept, but in no pack"),
         (~kept & (times > held_out), "is not kept, but in a pack"),

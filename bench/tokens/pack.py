@@ -38,7 +38,7 @@ from nextscale.infra.outputs.manifest import Output
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.pack.compare import PackerFigures, compare, step_figures
 from nextscale.jobs.pack.figures import sample_packs
-from nextscale.jobs.pack.inputs import count_documents, find_files
+from nextscale.jobs.pack.inputs import find_files, sum_families
 from nextscale.jobs.pack.packers import PACKERS, Limits
 from nextscale.jobs.pack.plan import WINDOW_DOCUMENTS, Plan, Request, make_plan
 from nextscale.jobs.pack.portions import Mixture
@@ -193,7 +193,7 @@ def plan_part(options: argparse.Namespace) -> None:
 
 def plan_files(tokens: list[str], output: Path, cost: Cost, options: argparse.Namespace) -> Plan:
     """Plan the packs for finished token folders, with a mixture that uses all documents of every family."""
-    documents = count_documents(tokens)
+    documents = sum_families(tokens, "documents")
     request = Request(
         files=find_files(tokens),
         documents=documents,

@@ -13,6 +13,8 @@ Terms:
   of query-key pairs that its attention mask allows.
 - A *mixture* gives each *portion*, a family or a subset of one, a fraction of the tokens.
 - A *window* is a random subset of the documents that is planned on its own.
+- A *piece* is a part of a plain text that is too long for a pack; see `long_texts.py`. It is packed and
+  counted as a document.
 - A *cut key* is a hash of a document's id. If only part of a portion is needed, the documents with the lowest
   cut keys are used. A `Cut` records how much.
 - A *place* is the position of one copy of a document in a pack.

@@ -31,6 +31,7 @@ from nextscale.jobs.pack.records import (
     Keys,
     Records,
     make_salt,
+    restore_ids,
     shuffle_keys,
 )
 from nextscale.jobs.pack.sorting import order_of, order_of_keys
@@ -204,7 +205,7 @@ def _remove_forgotten(
     """
     packed = np.zeros(len(documents), bool)
     packed[document] = True
-    unwanted = packed & np.isin(documents["id"], forgotten)
+    unwanted = packed & np.isin(restore_ids(documents), forgotten)
     reason = documents["reason"].copy()
     reason[~packed & (reason == 0)] = REASONS.index("over_mixture")
     reason[unwanted] = REASONS.index("forgotten")
@@ -227,8 +228,9 @@ def _places(chosen: Records, repeat: Ints, pack: Ints, stays: npt.NDArray[np.boo
 
 
 def _order_by_source(documents: Records) -> Ints:
-    """Return the indices that sort the documents by token file, and then by sample id."""
-    by_id = order_of_keys(documents["id"])
+    """Return the indices that sort the documents by token file, and then by sample id and piece."""
+    by_piece = order_of(documents["piece"], int(documents["piece"].max(initial=0)) + 1)
+    by_id = by_piece[order_of_keys(restore_ids(documents)[by_piece])]
     files = documents["file"][by_id]
     return by_id[order_of(files, int(files.max(initial=0)) + 1)]
 

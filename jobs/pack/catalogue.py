@@ -17,7 +17,8 @@ from nextscale.infra.outputs.manifest import Receipt, read_table
 from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.pack.assign import FILES, number_packs, read_fates
 from nextscale.jobs.pack.exchange import work_file
-from nextscale.jobs.pack.records import FAMILIES, NOT_SELECTED, REASONS, Ints, Keys, Records
+from nextscale.jobs.pack.records import FAMILIES, NOT_SELECTED, REASONS, Ints, Keys, Records, restore_ids
+from nextscale.jobs.pack.settings import CUT_TEXTS, PIECE, PIECES
 from nextscale.jobs.pack.steps import Context, receipt
 
 SCHEMA = pa.schema(
@@ -44,12 +45,12 @@ def list_documents(unit: Unit[int], context: Context, first_packs: Ints) -> Rece
     documents, times, packs = read_fates(context, unit.payload)
     offsets = pa.array(np.concatenate([[0], np.cumsum(times)]).astype(np.int32))
     numbers = pa.array(number_packs(packs, unit.payload, first_packs).astype(np.int32))
-    columns = context.cost.columns(documents)
+    columns, ids = context.cost.columns(documents), restore_ids(documents)
     files = read_table(storage.join(context.output.uri, work_file(FILES)), ["label"])
     labels = files["label"].combine_chunks().take(pa.array(documents["file"]))
     arrays = [
-        pa.array(columns.ids),
-        pc.binary_join_element_wise(labels, format_ids(columns.ids), "#"),
+        pa.array(ids),
+        pc.binary_join_element_wise(labels, format_ids(ids), "#"),
         _names(("kept", "rejected"), documents["reason"] > 0),
         _names((None, *REASONS[1:]), documents["reason"]),
         pa.nulls(len(documents), pa.string()),
@@ -60,11 +61,15 @@ def list_documents(unit: Unit[int], context: Context, first_packs: Ints) -> Rece
         pa.array(columns.cost),
         pa.ListArray.from_arrays(offsets, numbers),
     ]
-    data = _parquet(pa.Table.from_arrays(arrays, schema=SCHEMA))
-    entry = context.output.publish(f"data/{unit.name}.parquet", data, len(documents))
+    table, pieces = pa.Table.from_arrays(arrays, schema=SCHEMA), np.ascontiguousarray(documents["piece"])
+    if pieces.any():
+        table = table.append_column(PIECE, pa.array(pieces, mask=pieces == 0))
+    entry = context.output.publish(f"data/{unit.name}.parquet", _parquet(table), len(documents))
     kept, *others = np.bincount(documents["reason"], minlength=len(REASONS)).tolist()
     rejected = {reason: n for reason, n in sorted(zip(REASONS[1:], others, strict=True)) if n}
-    return receipt(unit.name, entry, counts=Counts(total=len(documents), kept=kept, rejected=rejected))
+    counts = Counts(total=len(documents), kept=kept, rejected=rejected)
+    cut = {CUT_TEXTS: int((pieces == 1).sum()), PIECES: int((pieces > 0).sum())}
+    return receipt(unit.name, entry, counts=counts, **cut)
 
 
 def _portions(documents: Records, context: Context) -> Ints:

@@ -15,6 +15,7 @@ import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.families import TEXT_ONLY
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.manifest import FileEntry, _read_manifests, read_table
@@ -27,7 +28,8 @@ from nextscale.jobs.common.formats.schemas import (
 )
 from nextscale.jobs.common.formats.token_readers import damage_named
 from nextscale.jobs.curate.content_index import ContentIndex
-from nextscale.jobs.pack.contents import Documents, read_contents
+from nextscale.jobs.pack.contents import Documents, Mask, read_contents
+from nextscale.jobs.pack.long_texts import Pieces, TextCutter
 from nextscale.jobs.pack.plugin_scores import StoredScores, with_scores
 from nextscale.jobs.pack.portions import NONE, Mixture
 from nextscale.jobs.pack.records import (
@@ -38,6 +40,7 @@ from nextscale.jobs.pack.records import (
     NOT_SELECTED,
     TEST_COPY,
     Records,
+    shift_ids,
 )
 from nextscale.jobs.pack.stored_sides import FURTHER
 
@@ -94,12 +97,12 @@ def find_files(folders: Sequence[str], scores: Sequence[str] = ()) -> list[Token
     return [replace(file, number=number) for number, file in enumerate(found)]
 
 
-def count_documents(folders: Sequence[str]) -> dict[str, int]:
-    """Return the number of documents per family in token outputs, reading only their manifests."""
+def sum_families(folders: Sequence[str], metric: str) -> dict[str, int]:
+    """Return each family's number of `documents` or `tokens` in token outputs, from their manifests."""
     counts: Counter[str] = Counter()
     for manifest in _read_manifests(folders):
         for family, sums in manifest.metadata["families"].items():
-            counts[family] += sums["documents"]
+            counts[family] += sums[metric]
     return counts
 
 
@@ -127,11 +130,24 @@ class Choice:
     seed: int
     dialogue: bool = False
     """Whether documents are packed with the chat template, which makes them longer."""
+    cutter: TextCutter | None = None
+    """The limits by which long texts are cut into pieces, or None to leave all documents whole."""
 
     @property
     def sizes(self) -> tuple[str, str]:
         """The names of the two columns that hold a document's numbers of tokens and of attention pairs."""
         return ("dialogue_tokens", "dialogue_pairs") if self.dialogue else ("tokens", "pairs")
+
+    def cut(self, file: TokenFile, parquet: pq.ParquetFile) -> Pieces | None:
+        """Cut the long texts of an open token file, or return None if it has none."""
+        return self.cutter.cut_file(parquet, file.uri) if self.cutter and file.family in TEXT_ONLY else None
+
+    def find_fitting(self, file: TokenFile, parquet: pq.ParquetFile, max_tokens: int) -> Mask:
+        """Return a mask of the documents of an open token file that fit into a pack, whole or in pieces."""
+        fits = read_token_columns(parquet, self.sizes[:1], file.uri)[0].fill_null(0).to_numpy() <= max_tokens
+        if self.cutter and file.family in TEXT_ONLY:
+            fits |= self.cutter.find_long(parquet, file.uri)
+        return np.asarray(fits)
 
 
 @dataclass(frozen=True)
@@ -181,6 +197,7 @@ class FileDocuments:
     """The documents of a token file as `DOCUMENT` records, with the file's schema."""
 
     records: Records
+    """One record for each whole document, and for each piece of a long text."""
     schema: pa.Schema
     documents: Documents
 
@@ -198,7 +215,7 @@ def open_tokens(file: TokenFile) -> Iterator[tuple[pq.ParquetFile, Documents]]:
 
 
 def read_documents(file: TokenFile, choice: Choice, sides: SideIndex) -> FileDocuments:
-    """Read a token file's documents without their tokens.
+    """Read a token file's documents without their tokens, and cut its long texts into pieces.
 
     Documents that are held out or that no portion selects are marked with a rejection reason.
 
@@ -213,6 +230,7 @@ def read_documents(file: TokenFile, choice: Choice, sides: SideIndex) -> FileDoc
         table = read_token_columns(parquet, names, file.uri)
         _require_columns(table, schema, choice, file.uri)
         table = table.cast(pa.schema([f.with_nullable(f.name in _MAY_BE_NULL) for f in expected]))
+        pieces = choice.cut(file, parquet)
     file.check_rows(len(table))
     family = pc.index_in(table["family"], value_set=pa.array(FAMILIES))
     if family.null_count:
@@ -226,6 +244,11 @@ def read_documents(file: TokenFile, choice: Choice, sides: SideIndex) -> FileDoc
     made["portion"] = portion.astype(np.uint8)
     made["reason"] = sides.find_reasons(documents)
     made["reason"][portion == NONE] = NOT_SELECTED
+    if pieces:
+        made, sizes = made[pieces.documents_R], pieces.expand(table.select(choice.sizes))
+        made["tokens"], made["pairs"] = (column.to_numpy() for column in sizes.columns)
+        made["id"], made["piece"] = shift_ids(made["id"], pieces.numbers_R), pieces.numbers_R
+        made["row"] = np.arange(len(made))
     return FileDocuments(made, schema, documents)
 
 

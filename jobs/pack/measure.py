@@ -19,7 +19,7 @@ from nextscale.infra.outputs.manifest import Receipt
 from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.pack.exchange import publish_chunks, read_records, to_chunks
 from nextscale.jobs.pack.packers import Limits
-from nextscale.jobs.pack.records import DOCUMENT, NOT_SELECTED, REASONS, Ints, Records, join
+from nextscale.jobs.pack.records import DOCUMENT, MEASURE, NOT_SELECTED, REASONS, SCATTER, Ints, Records, join
 from nextscale.jobs.pack.sorting import order_of_keys
 from nextscale.jobs.pack.steps import Context, receipt, unit_name
 
@@ -36,7 +36,7 @@ def measure(unit: Unit[int], context: Context, limits: Limits) -> Receipt:
     The documents are written sorted by their cut key, the id hash that decides which of them are used first.
     """
     output, window = context.output, unit.payload
-    names = (unit_name("scatter", number) for number in range(context.scatters))
+    names = (unit_name(SCATTER, number) for number in range(context.scatters))
     read = (read_records(output, name, window, window + 1, context.windows, DOCUMENT) for name in names)
     documents = join(read, DOCUMENT)
     keys = context.cut_keys(documents["id"])
@@ -96,4 +96,4 @@ def _read(context: Context, window: int, start: int, end: int, dtype: np.dtype[A
     A window is a random subset of the documents.
     """
     chunks = len(context.portions) * RANGES + 2
-    return read_records(context.output, unit_name("measure", window), start, end, chunks, dtype)
+    return read_records(context.output, unit_name(MEASURE, window), start, end, chunks, dtype)

@@ -24,6 +24,7 @@ import numpy as np
 import pyarrow as pa
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.families import TEXT_ONLY
 from nextscale.infra.job import Resources
 from nextscale.infra.outputs.manifest import Output, Receipt, read_manifest
 from nextscale.infra.reporter import Reporter
@@ -31,6 +32,7 @@ from nextscale.jobs.pack.assign import _STEP, FILES, FORGOTTEN, assign
 from nextscale.jobs.pack.catalogue import list_documents
 from nextscale.jobs.pack.exchange import publish_chunks, work_file
 from nextscale.jobs.pack.inputs import Choice, Sides, TokenFile, group
+from nextscale.jobs.pack.long_texts import TextCutter
 from nextscale.jobs.pack.measure import measure
 from nextscale.jobs.pack.mixture import (
     Cut,
@@ -44,7 +46,7 @@ from nextscale.jobs.pack.mixture import (
 )
 from nextscale.jobs.pack.packers import Limits
 from nextscale.jobs.pack.portions import Mixture
-from nextscale.jobs.pack.records import Cost, Ints
+from nextscale.jobs.pack.records import MEASURE, SCATTER, Cost, Ints
 from nextscale.jobs.pack.scarce_families import find_left_out, read_small_families
 from nextscale.jobs.pack.scatter import UNIT_DOCUMENTS, scatter
 from nextscale.jobs.pack.settings import LEFT_OUT as FAMILIES_LEFT_OUT
@@ -93,26 +95,37 @@ class Request:
     rebalancing: Rebalancing | None = None
     stage: str = ""
     """The stage's name, which chooses the subset of the documents if there is a `packing.max_packs`."""
+    cutter: TextCutter | None = None
+    tokens: Mapping[str, int] = field(default_factory=dict)
+    """The number of tokens per family, from which the number of pieces of long texts is estimated."""
 
     @property
     def choice(self) -> Choice:
         """The rules that select the documents to pack."""
-        return Choice(self.mixture, self.seed, self.dialogue is not None)
+        return Choice(self.mixture, self.seed, self.dialogue is not None, self.cutter)
+
+    def estimate_rows(self, family: str, documents: int) -> int:
+        """Estimate the number of rows that some documents of a family have after long texts are cut."""
+        if not (self.cutter and family in TEXT_ONLY and documents):
+            return documents
+        mean_tokens = self.tokens.get(family, 0) / self.documents[family]
+        return max(documents, int(documents * mean_tokens / self.cutter.max_piece))
 
     @property
     def most_copies(self) -> int:
         """An upper bound on the number of document copies in all packs, including repeats."""
         # This is exact only for documents of equal length, which is good enough for sizing the windows.
+        rows = {family: self.estimate_rows(family, number) for family, number in self.documents.items()}
         if self.packing.repeat_scarce:
             weights = self.mixture.weights.values()
-            documents = sum(self.documents.values())
+            documents = sum(rows.values())
             room = (self.packing.max_packs or math.inf) * self.packing.max_tokens / _SHORT_DOCUMENT_TOKENS
             return math.ceil(min(documents * sum(weights) / min(weights), max(documents, room)))
         often = dict.fromkeys(self.documents, 1)
         for name in self.mixture.weights:
             family = str(self.mixture[name].family)
             often[family] = max(often.get(family, 1), self.packing.repeats.get(name, 1))
-        return sum(number * often[family] for family, number in self.documents.items())
+        return sum(number * often[family] for family, number in rows.items())
 
 
 @dataclass(frozen=True)
@@ -173,7 +186,7 @@ def make_plan(request: Request, output: Output, report: Reporter, resources: Res
     """
     packing, steps = request.packing, Steps(output, report, resources)
     request, sides, left_out = choose_sides(request, steps)
-    units = group(request.files, lambda file: file.rows, UNIT_DOCUMENTS)
+    units = group(request.files, lambda file: request.estimate_rows(file.family, file.rows), UNIT_DOCUMENTS)
     groups = group(request.files, lambda file: file.bytes, UNIT_BYTES)
     windows = range(max(1, -(-request.most_copies // WINDOW_DOCUMENTS)))
     context = Context(
@@ -194,13 +207,13 @@ def make_plan(request: Request, output: Output, report: Reporter, resources: Res
     output.publish_table(work_file(FILES), pa.Table.from_pylist(rows, schema=schema))
     publish_chunks(output, FORGOTTEN, [np.array(request.forgotten, "<u8").tobytes()])
     scattered = steps.do(
-        "scatter", units, partial(scatter, context=context, choice=request.choice, sides=sides)
+        SCATTER, units, partial(scatter, context=context, choice=request.choice, sides=sides)
     )
     limits = _limits(request, scattered)
     # A document beyond `own` gets a pack of its own, and a document beyond `most` is not packed at all.
     own = Limits(limits.tokens, np.inf if packing.packer == "fixed_length" else limits.cost)
     most = own if packing.oversize == "reject" else Limits(limits.tokens, np.inf)
-    steps.do("measure", windows, partial(measure, context=context, limits=most))
+    steps.do(MEASURE, windows, partial(measure, context=context, limits=most))
     cuts, usage, capped = _cuts(request, context, report)
     work = partial(
         assign,

@@ -1,7 +1,7 @@
 """Define the compact records from which a packing is planned, and the hash that shuffles them.
 
 Planning needs only a few numbers per document, so the tokens stay in their files until packs are written. The
-steps exchange records, which are little-endian numpy structs of at most 32 bytes. The packers take `Columns`
+steps exchange records, which are little-endian numpy structs of at most 35 bytes. The packers take `Columns`
 instead.
 """
 
@@ -27,11 +27,12 @@ FAMILIES: tuple[str, ...] = families.FAMILIES
 
 DOCUMENT = np.dtype(
     [
-        ("id", "<u8"),
+        ("id", "<u8"),  # the sample id, which `shift_ids` changes for a piece
         ("pairs", "<i8"),
         ("tokens", "<i4"),
         ("file", "<i4"),  # the index of its token file
-        ("row", "<i4"),  # its row in that file
+        ("row", "<i4"),  # its row in that file, after the long texts are cut
+        ("piece", "<i4"),  # its number among the pieces of a long text, or 0
         ("family", "u1"),  # index into FAMILIES
         ("portion", "u1"),  # index into the mixture; meaningless if `not_selected`
         ("reason", "u1"),  # index into REASONS
@@ -41,6 +42,9 @@ DOCUMENT = np.dtype(
 
 It has the document's id, family, sizes, token file and row, subset of the mixture, and rejection reason.
 """
+
+SCATTER, MEASURE = (f"{step}{DOCUMENT.itemsize}" for step in ("scatter", "measure"))
+"""The names of the steps that store `DOCUMENT` records. A resumed packing ignores files of another layout."""
 
 PLACE = np.dtype([("file", "<i4"), ("row", "<i4"), ("pack", "<i4"), ("place", "<i4"), ("repeat", "<i4")])
 """The numpy record type that maps a token file's row to a position in a pack, for one copy of a document."""
@@ -65,6 +69,18 @@ REASONS = (
 
 HELD_OUT, NEAR_HELD_OUT, NOT_SELECTED = map(REASONS.index, ("held_out", "near_held_out", "not_selected"))
 TEST_COPY = REASONS.index("test_copy")
+
+_PIECE_STRIDE = np.uint64(0x9E3779B97F4A7C15)
+
+
+def shift_ids(sample_ids: Keys, pieces: Ints) -> Keys:
+    """Give each piece of a long text an id of its own, by which it is shuffled and subsampled."""
+    return sample_ids + pieces.astype(np.uint64) * _PIECE_STRIDE
+
+
+def restore_ids(documents: Records) -> Keys:
+    """Return the sample ids of `DOCUMENT` records. All pieces of a text have the id of the text."""
+    return np.asarray(documents["id"] - documents["piece"].astype(np.uint64) * _PIECE_STRIDE)
 
 
 def join(parts: Iterable[Records], dtype: np.dtype[Any]) -> Records:

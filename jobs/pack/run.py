@@ -30,12 +30,13 @@ from nextscale.jobs.pack.best_documents import resolve_best
 from nextscale.jobs.pack.exchange import WORK
 from nextscale.jobs.pack.figures import compare_packers, comparison, pack_figures, sample_packs
 from nextscale.jobs.pack.forgotten import with_composed, with_derived
-from nextscale.jobs.pack.inputs import count_documents, find_files
+from nextscale.jobs.pack.inputs import find_files, sum_families
+from nextscale.jobs.pack.long_texts import TextCutter
 from nextscale.jobs.pack.plan import Plan, Request, make_plan
 from nextscale.jobs.pack.portions import Mixture
 from nextscale.jobs.pack.records import Cost
 from nextscale.jobs.pack.regroup import plan_shuffle
-from nextscale.jobs.pack.settings import _COMPOSED, CAPPED, LEFT_OUT, USAGE, PackSettings
+from nextscale.jobs.pack.settings import _COMPOSED, CAPPED, CUT_TEXTS, LEFT_OUT, PIECES, USAGE, PackSettings
 from nextscale.jobs.pack.show import pack_fill, packer_bars
 from nextscale.jobs.pack.sides import Precedents
 from nextscale.jobs.pack.split import split
@@ -117,13 +118,14 @@ def make_request(
         earlier = []  # The model goes on from a checkpoint, so it never reads today's packs of those stages.
     measured = [folder for one in SOURCE_SPECS.values() for folder in inputs.get(one.measuring_stage, ())]
     folders = [folder for name in sorted(inputs) if name.startswith("tokens/") for folder in inputs[name]]
-    files, documents = find_files(folders, scores), count_documents(folders)
+    files, documents = find_files(folders, scores), sum_families(folders, "documents")
     (tokenizer,) = inputs[TOKENIZER]
     text = load_text(settings.model.text_tokenizer)
     if settings.dialogue:
         require_markers(text, settings.model.text_tokenizer)
     config = transformer_config(settings.model, text, tokenizer_config(tokenizer))
-    cost = CostModel.of(config, settings.packing.attention_cost)
+    model = CostModel.of(config, settings.packing.attention_cost)
+    cost = Cost(model.per_position, model.per_pair)
     weights = {name: weight for name, weight in settings.mixture.items() if weight > 0}
     keys = [key for key in inputs if key.startswith("tokens/") and key not in ("tokens/t2i", "tokens/text")]
     derived = [folder for key in keys for folder in inputs[key]]
@@ -132,7 +134,7 @@ def make_request(
         documents=documents,
         packing=settings.packing,
         mixture=Mixture(weights, resolve_best(settings.portions, files)),
-        cost=Cost(cost.per_position, cost.per_pair),
+        cost=cost,
         seed=seed,
         forgotten=with_composed(with_derived(settings.forgotten, derived), inputs.get(_COMPOSED, ())),
         dialogue=settings.model.text_tokenizer if settings.dialogue else None,
@@ -140,6 +142,8 @@ def make_request(
         precedents=Precedents(earlier, ancestors, measured),
         rebalancing=settings.rebalancing,
         stage=settings.stage_name,
+        cutter=TextCutter.for_stage(settings.model.text_tokenizer, settings.packing, cost),
+        tokens=sum_families(folders, "tokens"),
     )
 
 
@@ -160,7 +164,14 @@ def _pack(spec: JobSpec[PackSettings], output: Output, report: Reporter) -> Rece
     size = bucket_packs(plan.limits.tokens * read_provenance(schema).get("views", {}).get("count", 1))
     buckets = -(-(plan.packs + plan.held_out_packs) // size)
     divides = request.packing.compact
-    moving = partial(split, context=context, bucket_packs=size, buckets=buckets, divides_views=divides)
+    moving = partial(
+        split,
+        context=context,
+        choice=request.choice,
+        bucket_packs=size,
+        buckets=buckets,
+        divides_views=divides,
+    )
     steps.do("split", list(enumerate(plan.groups)), moving)
     shuffle = plan_shuffle(output, context.splits, buckets)
     if tasks := shuffle.list_tasks():
@@ -183,6 +194,8 @@ def _pack(spec: JobSpec[PackSettings], output: Output, report: Reporter) -> Rece
     figures |= {LEFT_OUT: dict(plan.left_out)} if request.packing.min_held_out else {}
     figures |= {USAGE: plan.usage.model_dump()} if plan.usage else {}
     figures |= {CAPPED: plan.capped} if plan.capped else {}
+    cut = {name: sum(one.metadata.get(name, 0) for one in plan.listed) for name in (CUT_TEXTS, PIECES)}
+    figures |= cut if cut[PIECES] else {}
     return receipt(_ALL, *files, counts=counts, **figures)
 
 

@@ -8,13 +8,12 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 import numpy as np
 import pyarrow as pa
 
 from nextscale.infra.outputs.splits import VALIDATION
-from nextscale.jobs.common.formats.schemas import read_token_columns
 from nextscale.jobs.pack.contents import draw_fractions
 from nextscale.jobs.pack.find_copies import Drawing, number_documents
 from nextscale.jobs.pack.inputs import Choice, Sides, TokenFile, open_tokens, read_documents
@@ -55,8 +54,7 @@ def read_small_families(
         leads, has_validation, is_signed = dict[int, int](), False, False
         for file in own:
             with open_tokens(file) as (parquet, listed):
-                sizes = read_token_columns(parquet, choice.sizes[:1], file.uri)[0].fill_null(0).to_numpy()
-            rows = np.flatnonzero(sizes <= max_tokens)
+                rows = np.flatnonzero(choice.find_fitting(file, parquet, max_tokens))
             leads.update(
                 zip(number_documents(file, rows).tolist(), listed.leads_N[rows].tolist(), strict=True)
             )
@@ -126,10 +124,11 @@ def find_left_out(
     left_out = {
         one: "curation kept none of its records" for one in _list_families(choice) if not documents.get(one)
     }
-    index = sides.load()
+    index, uncut = sides.load(), replace(choice, cutter=None)
     for name, family in small.items():
-        records = np.concatenate([read_documents(file, choice, index).records for file in family.files])
-        reasons = records["reason"][records["tokens"] <= max_tokens]
+        records = np.concatenate([read_documents(file, uncut, index).records for file in family.files])
+        numbers = np.concatenate([number_documents(file, np.arange(file.rows)) for file in family.files])
+        reasons = records["reason"][np.isin(numbers, np.fromiter(family.leads, np.uint64))]
         is_trained, is_held_out = np.isin(reasons, [0, NOT_SELECTED]).any(), (reasons == HELD_OUT).any()
         if not len(reasons):
             left_out[name] = f"no document fits in {max_tokens:,} tokens (packing.max_tokens)"

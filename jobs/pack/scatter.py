@@ -36,7 +36,8 @@ def scatter(unit: Unit[tuple[TokenFile, ...]], context: Context, choice: Choice,
     for file in unit.payload:
         read = read_documents(file, choice, index)
         found.append((read.records, read.schema))
-        trained.append(read.documents.select_contents(read.records["reason"] == 0).select(SCHEMA.names))
+        reasons = read.records["reason"][read.records["piece"] <= 1]
+        trained.append(read.documents.select_contents(reasons == 0).select(SCHEMA.names))
     path = f"{TRAINED}{unit.name.rpartition('-')[2]}.parquet"
     entry = context.output.publish_table(path, join_tables(trained, SCHEMA).combine_chunks())
     documents = join((records for records, _ in found), DOCUMENT)

@@ -24,6 +24,12 @@ USAGE = "usage"
 CAPPED = "capped"
 """The key in the manifest of packs with the fraction of the tokens that `max_packs` left out, if any."""
 
+CUT_TEXTS, PIECES = "cut_texts", "text_pieces"
+"""The keys in the manifest of packs with the numbers of long texts and of their pieces, if there are any."""
+
+PIECE = "piece"
+"""The column with the number of each piece of a long text. Only catalogue files that list a piece have it."""
+
 
 class Portion(Section):
     """A subset of documents with its own weight in the mixture. An omitted condition matches everything."""
@@ -79,7 +85,8 @@ class Packing(Section):
     oversize: Literal["reject", "alone"] = "reject"
     """The treatment of a document that fits in `max_tokens` but costs more than the compute budget.
 
-    `reject` leaves it out, and `alone` gives it a pack of its own.
+    `reject` leaves it out, and `alone` gives it a pack of its own. A plain text is cut into pieces instead
+    of being left out.
     """
     held_out: float = Field(default=0.02, ge=0, le=0.5)
     """The fraction of documents held out for validation, on which no stage trains.

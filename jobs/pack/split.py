@@ -27,7 +27,7 @@ from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.pack.assign import number_packs, read_places
 from nextscale.jobs.pack.divided_views import take_copies
 from nextscale.jobs.pack.exchange import publish_chunks, read_records
-from nextscale.jobs.pack.inputs import TokenFile, group
+from nextscale.jobs.pack.inputs import Choice, TokenFile, group
 from nextscale.jobs.pack.records import PLACE, Ints, Records, join
 from nextscale.jobs.pack.sorting import order_of
 from nextscale.jobs.pack.steps import Context, receipt
@@ -59,6 +59,7 @@ MOVED_SCHEMA = pa.schema(
 def split(
     unit: Unit[tuple[int, tuple[TokenFile, ...]]],
     context: Context,
+    choice: Choice,
     bucket_packs: int,
     buckets: int,
     divides_views: bool = False,
@@ -73,7 +74,8 @@ def split(
     bucket = places["pack"] // bucket_packs
     places = places[order_of(bucket, buckets)]
     sizes = np.bincount(bucket, minlength=buckets).tolist()
-    publish_chunks(context.output, unit.name, _chunks(files, places, sizes, context.dialogue, divides_views))
+    chunks = _chunks(files, choice, places, sizes, context.dialogue, divides_views)
+    publish_chunks(context.output, unit.name, chunks)
     return receipt(unit.name)
 
 
@@ -107,6 +109,7 @@ def _places(context: Context, number: int) -> Records:
 
 def _chunks(
     files: Sequence[TokenFile],
+    choice: Choice,
     places: Records,
     sizes: Sequence[int],
     dialogue: str | None,
@@ -120,7 +123,7 @@ def _chunks(
     if not len(places):
         return [b""] * len(sizes)
     needed = set(np.unique(places["file"]).tolist())
-    table, starts = _read([file for file in files if file.number in needed], dialogue is not None)
+    table, starts = _read([file for file in files if file.number in needed], choice)
     rows = starts[places["file"]] + places["row"]
     copies = np.bincount(rows, minlength=len(table))
     chunks: list[bytes] = []
@@ -143,16 +146,18 @@ def _encode(rows: pa.RecordBatch, sizes: Sequence[int]) -> list[bytes]:
     ]
 
 
-def _read(files: Sequence[TokenFile], with_dialogues: bool) -> tuple[pa.Table, Ints]:
-    """Read token files into one table. Also return the offset of each file's first row, by file number."""
+def _read(files: Sequence[TokenFile], choice: Choice) -> tuple[pa.Table, Ints]:
+    """Read token files into one table, with long texts cut. Also return each file's first row, by number."""
     starts = np.zeros(max((file.number for file in files), default=0) + 1, np.int64)
-    columns = [*DOCUMENT_SCHEMA.names, *(_DIALOGUE_SIZES if with_dialogues else ())]
+    columns = [*DOCUMENT_SCHEMA.names, *(_DIALOGUE_SIZES if choice.dialogue else ())]
     schema = pa.schema([TOKENS_SCHEMA.field(name) for name in columns])
     tables, count = [schema.empty_table()], 0
     for file in files:
         with storage.open_input(file.uri) as stream, damage_named("the token file", file.uri):
-            table = read_token_columns(pq.ParquetFile(stream), columns, file.uri)
+            parquet = pq.ParquetFile(stream)
+            table, pieces = read_token_columns(parquet, columns, file.uri), choice.cut(file, parquet)
         file.check_rows(len(table))
+        table = pieces.expand(table) if pieces else table
         starts[file.number] = count
         count += len(table)
         tables.append(table)

@@ -17,6 +17,7 @@ def broken_links(places: Iterable[Place]) -> list[str]:
     """
     from nextscale.infra.outputs.catalogue import RESTORED
     from nextscale.infra.outputs.manifest import read_manifest
+    from nextscale.jobs.pack.settings import CUT_TEXTS, PIECES
     from nextscale.pipelines.api.console import title
 
     lines = []
@@ -27,7 +28,8 @@ def broken_links(places: Iterable[Place]) -> list[str]:
         kept = sum(
             read_manifest(folder).counts.kept for source in sources for folder in place.upstream[source]
         )
-        if manifest.counts.total != kept + manifest.metadata.get(RESTORED, 0):
+        restored, pieces, cut = (manifest.metadata.get(name, 0) for name in (RESTORED, PIECES, CUT_TEXTS))
+        if manifest.counts.total != kept + restored + pieces - cut:
             name, total = title(place.asset.key, place.partition), manifest.counts.total
             lines.append(f"{name}: {total} records went in, {' and '.join(sources)} kept {kept}")
     return lines

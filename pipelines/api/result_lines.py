@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING, Any
 
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import find_manifest
+from nextscale.jobs.pack.settings import CUT_TEXTS, PIECES
 from nextscale.pipelines.api.console import format_reasons, title
 
 if TYPE_CHECKING:
@@ -78,7 +79,12 @@ def _describe_contents(result: StageResult) -> str:
         return describe_training(result.folder, metadata) + _describe_training_data(result)
     if kind == "packs" and "packs" in metadata:
         packed = f"{counts.kept:,} of {format_count(counts.total, 'document')}"
-        return f"{packed} in {format_count(metadata['packs'], 'pack')}{_describe_left_out(counts)}"
+        packed += f" in {format_count(metadata['packs'], 'pack')}"
+        if PIECES in metadata:
+            packed += (
+                f"; cut {format_count(metadata[CUT_TEXTS], 'long text')} into {metadata[PIECES]:,} pieces"
+            )
+        return packed + _describe_left_out(counts)
     if {"subsets", "dropped"} <= metadata.keys():
         return f"audited {format_count(metadata['subsets'], 'subset')} and dropped {metadata['dropped']:,}"
     if kind == "cards":

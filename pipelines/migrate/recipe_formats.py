@@ -18,6 +18,7 @@ _FORMAT_2: Defaults = {
     "RaftFlow": {"device": "cpu"},
     "Stage": {"warmup_steps": 20},
     "SubjectCuration": {"min_similarity": 0.6, "pairs_per_picture": 3},
+    "TextFilters": {"max_characters": 200_000},
 }
 _FORMAT_1: Defaults = _FORMAT_2 | {
     "Recipe": {"device": "cpu", "metrics": None, "data_cards": False},

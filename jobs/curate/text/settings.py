@@ -17,8 +17,8 @@ class TextFilters(Section):
 
     min_characters: int = Field(default=200, ge=1)
     """Minimum length of a text, in characters."""
-    max_characters: int = Field(default=200_000, ge=1)
-    """Maximum length of a text, in characters."""
+    max_characters: int = Field(default=10_000_000, ge=1)
+    """Maximum length of a text, in characters. A long text is cut into pieces later, so a book is kept."""
     min_words: int = Field(default=50, ge=1)
     """Minimum number of words in a text."""
     min_word_length: float = Field(default=3.0, ge=0)

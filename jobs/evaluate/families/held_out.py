@@ -94,7 +94,9 @@ def read_held_out(packs: str, limit: int) -> dict[str, list[Example]]:
 
 
 def _select_first(examples: Sequence[Example], limit: int) -> list[Example]:
-    return sorted(examples, key=lambda one: one.sample_id)[:limit]
+    """Return the examples with the lowest ids. Of a long text, only the first piece in the list is taken."""
+    firsts = {one.sample_id: one for one in reversed(examples)}
+    return [firsts[id_] for id_ in sorted(firsts)[:limit]]
 
 
 def find_trained_example(packs: str, family: str) -> Example | None:

@@ -134,7 +134,9 @@ def _take_unseen(folder: str, ids: npt.NDArray[np.uint64], seen: npt.NDArray[np.
     places = np.searchsorted(ids, own).clip(max=len(ids) - 1)
     is_new = (ids[places] == own) & ~seen[places]
     seen[places[is_new]] = True
-    rows: list[Row] = table.filter(pa.array(is_new)).to_pylist()
+    # The pieces of a long text have its id, and each counts as a document.
+    pieces = np.searchsorted(ids, own, side="right") - places
+    rows: list[Row] = table.take(np.repeat(np.arange(len(table)), pieces * is_new)).to_pylist()
     return rows
 
 

@@ -61,9 +61,9 @@ def run(spec: JobSpec[ComparePackersSettings], report: Reporter) -> Manifest:
     by_name = {f.packer: {"packs": f.packs, **relative[f.packer], **asdict(f.steps)} for f in figures}
     total = sum(file.rows for file in request.files)
     rejected = Counter(reasons[reasons != ""].tolist())
-    if others := total - len(documents):
+    if others := total - int((documents["piece"] <= 1).sum()):
         rejected["not_sampled"] = others
-    counts = Counts(total=total, kept=len(used), rejected=dict(sorted(rejected.items())))
+    counts = Counts(total=len(documents) + others, kept=len(used), rejected=dict(sorted(rejected.items())))
     return commit(spec, (), counts, {"packers": by_name, "tokens": int(used.tokens.sum())})
 
 

@@ -43,7 +43,7 @@ _CHARACTERS_PER_TOKEN = 4
 
 _COLUMNS = (
     *("sample_id", "source", "status", "reason", "width", "height", "target"),
-    *("caption", "instruction", "reasoning", "characters"),
+    *("caption", "instruction", "reasoning", "characters", "turns"),
 )
 
 _Problem = tuple[str, Collection[str], str]
@@ -178,6 +178,7 @@ def _find_unusable(matched: MatchedCorrections, family: Family) -> Iterator[_Pro
                 row["source"]
                 for row in rows.values()
                 if (row.get("characters") or 0) > limit * _CHARACTERS_PER_TOKEN
+                and (row.get("turns") or SPECS[family].target not in ("plain_text", "interleaved"))
             ],
             f"Shorten them, or raise a stage's packing.max_tokens above {limit:,}",
         )

@@ -51,8 +51,9 @@ class PackedData:
             packs = table["packs"].combine_chunks()
             weights = reads_of_packs[packs.flatten().to_numpy()]
             reads = np.bincount(pc.list_parent_indices(packs).to_numpy(), weights, len(table))
-            pairs = zip(table["sample_id"].to_pylist(), reads, strict=True)
-            found |= {id_: int(count) for id_, count in pairs if count}
+            for id_, count in zip(table["sample_id"].to_pylist(), reads, strict=True):
+                if count:  # Each piece of a long text has a row.
+                    found[id_] = found.get(id_, 0) + int(count)
         return found
 
 

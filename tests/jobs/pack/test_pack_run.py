@@ -392,13 +392,13 @@ def test_a_document_in_two_drops_and_a_long_one_are_rejected_with_a_reason(
 def test_reasons_say_why_a_document_is_left_out(
     write_tokens: WriteTokens, pack: Pack, tmp_path: Path
 ) -> None:
-    length = {i: document(i, "text")[1] for i in range(400)}
-    short = [i for i, n in length.items() if n < 8]
-    long = [i for i, n in length.items() if n > 34][:2]
-    folder = write_tokens("all", [short, long], "text", None)
-    pack([folder], tmp_path / "out", mixture={"text": 1.0}, max_tokens=64, fill=0.5)
+    length = {i: document(i, "t2i")[1] for i in range(400)}
+    short = [i for i, n in length.items() if n < 14]
+    long = [i for i, n in length.items() if n > 40][:2]
+    folder = write_tokens("all", [short, long])
+    pack([folder], tmp_path / "out", max_tokens=64, fill=0.5)
     assert {i for i, reason in reasons(tmp_path / "out").items() if reason == "over_budget"} == set(long)
-    pack([folder], tmp_path / "b", mixture={"text": 1.0}, max_tokens=64, fill=0.5, oversize="alone")
+    pack([folder], tmp_path / "b", max_tokens=64, fill=0.5, oversize="alone")
     assert set(reasons(tmp_path / "b").values()) == {None}
     alone = [[d["sample_id"] for d in p["documents"]] for p in packed(tmp_path / "b")]
     assert all([i] in alone for i in long)
@@ -826,7 +826,7 @@ def test_a_damaged_file_between_steps_is_one_clear_line(
     folders = [write_tokens("d0", IDS)]
     with pytest.raises(KilledError):
         pack(folders, tmp_path / "out", report=_EndAt("place", 2))
-    for file in (tmp_path / "out/work").glob("measure-*"):
+    for file in (tmp_path / "out/work").glob("measure*"):
         file.write_bytes(file.read_bytes()[:-40])
     with pytest.raises(UserError, match="intermediate file is damaged"):
         pack(folders, tmp_path / "out")

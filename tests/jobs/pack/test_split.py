@@ -13,7 +13,8 @@ from nextscale.infra.outputs.manifest import Output
 from nextscale.jobs.common.formats.schemas import TOKENS_SCHEMA, with_metadata
 from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.pack.exchange import publish_chunks, read_chunks
-from nextscale.jobs.pack.inputs import TokenFile
+from nextscale.jobs.pack.inputs import Choice, TokenFile
+from nextscale.jobs.pack.portions import Mixture
 from nextscale.jobs.pack.records import PLACE, Cost
 from nextscale.jobs.pack.split import FIRST_PACKS, _decode, split
 from nextscale.jobs.pack.steps import Context
@@ -62,7 +63,13 @@ def moved(
     before = pa.default_memory_pool()
     pa.set_memory_pool(pool := pa.proxy_memory_pool(before))
     try:
-        split(Unit("split-00000", (0, (token_file, *others))), context, bucket_packs=1, buckets=buckets)
+        split(
+            Unit("split-00000", (0, (token_file, *others))),
+            context,
+            Choice(Mixture({"t2i": 1}, {}), 0),
+            bucket_packs=1,
+            buckets=buckets,
+        )
     finally:
         pa.set_memory_pool(before)
     chunks = (read_chunks(output, "split-00000", n, n + 1, buckets) for n in range(buckets))
