@@ -350,12 +350,15 @@ def superseded_packs(project: Project, places: Iterable[Place]) -> list[str]:
 
 
 def contains_any(uri: str, ids: pa.Array) -> bool:
-    """Return whether a file of packs contains any of the sample ids. The file is read in small batches."""
+    """Return whether a file of packs has a document with, or made from, any of the sample ids."""
     with storage.open_input(uri) as stream:
-        columns = ["documents.list.element.sample_id"]
-        batches = pq.ParquetFile(stream).iter_batches(256, columns=columns, use_threads=False)
-        held = (pc.list_flatten(batch["documents"]).field("sample_id") for batch in batches)
-        return any(pc.any(pc.is_in(some, ids)).as_py() for some in held)
+        columns = [f"documents.list.element.{name}" for name in ("sample_id", "origins.list.element")]
+        for batch in pq.ParquetFile(stream).iter_batches(256, columns=columns, use_threads=False):
+            # A piece of a long text has the text's id among its origins. The oldest packs have no origins.
+            own, *origins = pc.list_flatten(batch["documents"]).flatten()
+            if any(pc.any(pc.is_in(some, ids)).as_py() for some in (own, *map(pc.list_flatten, origins))):
+                return True
+        return False
 
 
 def remove_packs(folder: str) -> None:

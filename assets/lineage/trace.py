@@ -24,6 +24,7 @@ from nextscale.infra.families import SPECS
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import format_id, parse_id
 from nextscale.infra.outputs.manifest import read_table
+from nextscale.infra.outputs.piece_ids import get_curated_id
 from nextscale.jobs.common.recipe import Recipe
 
 
@@ -282,13 +283,14 @@ def _trace_pack(home: LineageOutputs, recipe: Recipe, asset: str, number: int) -
             asset,
             "Packs are numbered from 0; a pack that lost all its documents is not stored",
         )
-    of_documents = (f"documents.list.element.{name}" for name in ("sample_id", "family", "tokens", "repeat"))
+    names = ("sample_id", "family", "origins.list.element", "tokens", "repeat")
+    of_documents = (f"documents.list.element.{name}" for name in names)
     uri, columns = storage.join(place.folder, found.file), ["pack", "tokens", "cost", *of_documents]
     (row,) = matching(uri, {"pack": Among([number])}, columns)
     # The documents' source names are in the curation catalogues.
     extracted = [tokens for tokens in home.made("tokens") if tokens.folder in input_folders(place)]
     folders = {folder for tokens in extracted for folder in input_folders(tokens)}
-    wanted = {"sample_id": Among(document["sample_id"] for document in row["documents"])}
+    wanted = {"sample_id": Among(map(get_curated_id, row["documents"]))}
     sources = {
         one["sample_id"]: one["source"]
         for curated in home.curated
@@ -298,11 +300,11 @@ def _trace_pack(home: LineageOutputs, recipe: Recipe, asset: str, number: int) -
     }
     documents = [
         PackedDocument(
-            sample_id=format_id(document["sample_id"]),
+            sample_id=format_id(get_curated_id(document)),
             family=document["family"],
             tokens=document["tokens"],
             repeat=document["repeat"],
-            source=sources.get(document["sample_id"], ""),
+            source=sources.get(get_curated_id(document), ""),
         )
         for document in row["documents"]
     ]

@@ -24,6 +24,7 @@ from nextscale.assets.tokenize.tokens import TOKENIZER, tokens_read
 from nextscale.infra.families import SOURCE_SPECS, TEXT_ONLY
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import parse_id
+from nextscale.infra.outputs.piece_ids import shift_ids
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.stage_packs import find_rebalancing, have_equal_packs
 from nextscale.jobs.curate.scores.settings import score_key
@@ -185,11 +186,12 @@ def _nothing_lost(output: Published) -> Verdict:
     listed, packed = np.zeros(3, np.uint64), np.zeros(3, np.uint64)
     for batch in _catalogue(output, "sample_id", "status", "reason", "portion", "packs", PIECE):
         ids, times = batch["sample_id"].to_numpy(), pc.list_value_length(batch["packs"]).to_numpy()
-        reasons = np.array([reason or "kept" for reason in batch["reason"].to_pylist()], object)
         pieces = batch[PIECE].fill_null(0).to_numpy() if PIECE in batch.schema.names else np.zeros(len(batch))
+        ids = shift_ids(ids, pieces)
+        reasons = np.array([reason or "kept" for reason in batch["reason"].to_pylist()], object)
         rows, documents_in = rows + len(batch), documents_in + int((pieces <= 1).sum())
         statuses.update(reasons)
-        problems += _wrong_rows(batch, ids, times, allowed, pieces <= 1)
+        problems += _wrong_rows(batch, ids, times, allowed)
         repeats = np.arange(times.sum()) - np.repeat(np.cumsum(times) - times, times)
         packs = batch["packs"].flatten().to_numpy()
         held_out = np.repeat(reasons == "held_out", times)
@@ -228,20 +230,17 @@ def _allowed_repeats(output: Published) -> dict[str, int]:
     return {name: times + 1 for name, times in fewest.items()}
 
 
-def _wrong_rows(
-    batch: pa.RecordBatch, ids: Values, times: Values, allowed: dict[Any, int], is_first: Values
-) -> list[str]:
+def _wrong_rows(batch: pa.RecordBatch, ids: Values, times: Values, allowed: dict[Any, int]) -> list[str]:
     """Return a message for each catalogue row whose document is packed too often or too rarely.
 
     A kept document must be listed once, and packed at least once but no more often than its portion allows. A
-    held-out document may be in one pack. Any other document must be in none. Of the rows of a long
-    text, `is_first` marks only the first piece.
+    held-out document may be in one pack. Any other document must be in none.
     """
     kept = np.array(batch["status"].to_pylist()) == "kept"
     held_out = np.array(batch["reason"].to_pylist(), object) == "held_out"
     most = np.array([allowed.get(portion, 1) for portion in batch["portion"].to_pylist()])
     # Rows with the same id are always in the same catalogue file.
-    found, numbers = np.unique(ids[kept & is_first], return_counts=True)
+    found, numbers = np.unique(ids[kept], return_counts=True)
     rules = (
         (kept & (times == 0), "is kept, but in no pack"),
         (~kept & (times > held_out), "is not kept, but in a pack"),

@@ -19,6 +19,7 @@ from nextscale.infra.families import TEXT_ONLY
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.manifest import FileEntry, _read_manifests, read_table
+from nextscale.infra.outputs.piece_ids import shift_ids
 from nextscale.infra.outputs.splits import NEAR_VALIDATION, TRAIN, VALIDATION
 from nextscale.jobs.common.formats.schemas import (
     TOKENS_SCHEMA,
@@ -40,7 +41,6 @@ from nextscale.jobs.pack.records import (
     NOT_SELECTED,
     TEST_COPY,
     Records,
-    shift_ids,
 )
 from nextscale.jobs.pack.stored_sides import FURTHER
 

@@ -3,9 +3,10 @@
 Each stage cuts for its own limits, so a stage with longer packs learns from longer contexts. The pieces are
 consecutive slices of the text's token ids, and nothing is tokenised again. Dialogues are never cut.
 
-A piece keeps the sample id and the origins of its text, so takedowns and traces find it. The held-out side is
-chosen for the whole text, before the cut. The steps `scatter` and `split` both cut a token file as they read
-it, and get the same pieces.
+In a pack, a piece has an id of its own, and the sample id of its text as its first origin. The catalogue
+lists it under the id of the text, so takedowns and traces find it. The held-out side is chosen for the whole
+text, before the cut. The steps `scatter` and `split` both cut a token file as they read it, and get the same
+pieces.
 
 Shapes: N documents of a token file, R rows after the cut.
 """
@@ -23,6 +24,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
+from nextscale.infra.outputs.piece_ids import shift_ids
 from nextscale.jobs.common.formats.schemas import read_token_columns
 from nextscale.jobs.pack.contents import Mask
 from nextscale.jobs.pack.records import Cost, Ints
@@ -74,6 +76,12 @@ class Pieces:
             values = column.take(self.documents_R).combine_chunks()
             if name in sizes:
                 values = pc.if_else(is_piece, pa.array(sizes[name], column.type), values)
+            elif name == "sample_id":
+                values = pa.array(shift_ids(values.to_numpy(), self.numbers_R))
+            elif name == "origins":
+                texts = table["sample_id"].take(self.documents_R).to_pylist()
+                origins = [[id_, *some] for id_, some in zip(texts, values.to_pylist(), strict=True)]
+                values = pc.if_else(is_piece, pa.array(origins, column.type), values)
             elif name == "segments":
                 segments = [[{"kind": "text", "length": one, "loss": True}] for one in tokens.tolist()]
                 values = pc.if_else(is_piece, pa.array(segments, column.type), values)

@@ -16,6 +16,7 @@ import numpy.typing as npt
 
 from nextscale.infra import families
 from nextscale.infra.outputs.manifest import digest
+from nextscale.infra.outputs.piece_ids import shift_ids
 
 Ints = npt.NDArray[np.int64]
 Floats = npt.NDArray[np.float64]
@@ -70,17 +71,10 @@ REASONS = (
 HELD_OUT, NEAR_HELD_OUT, NOT_SELECTED = map(REASONS.index, ("held_out", "near_held_out", "not_selected"))
 TEST_COPY = REASONS.index("test_copy")
 
-_PIECE_STRIDE = np.uint64(0x9E3779B97F4A7C15)
-
-
-def shift_ids(sample_ids: Keys, pieces: Ints) -> Keys:
-    """Give each piece of a long text an id of its own, by which it is shuffled and subsampled."""
-    return sample_ids + pieces.astype(np.uint64) * _PIECE_STRIDE
-
 
 def restore_ids(documents: Records) -> Keys:
-    """Return the sample ids of `DOCUMENT` records. All pieces of a text have the id of the text."""
-    return np.asarray(documents["id"] - documents["piece"].astype(np.uint64) * _PIECE_STRIDE)
+    """Return the sample ids of `DOCUMENT` records. For a piece, that is the id of its text."""
+    return shift_ids(documents["id"], -documents["piece"])
 
 
 def join(parts: Iterable[Records], dtype: np.dtype[Any]) -> Records:

@@ -16,6 +16,7 @@ from nextscale.infra.families import FAMILIES
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import Document, Segment
 from nextscale.infra.outputs.manifest import digest, read_manifest, read_table
+from nextscale.infra.outputs.piece_ids import get_curated_id
 from nextscale.jobs.common.formats.curated_tars import Media, captioned_units
 from nextscale.jobs.common.formats.schemas import SegmentTokens, from_row
 from nextscale.jobs.common.formats.sequences import to_parts
@@ -161,4 +162,4 @@ def _iter_examples(packs: str, prefix: str, max_packs: int | None = None) -> Ite
             document = from_row(row).view(0)
             parts = to_parts(document, reader.schedules(number))
             target = find_target(document.segments)
-            yield Example(document.sample_id, document.family, frozenset(row["origins"]), parts, target)
+            yield Example(get_curated_id(row), document.family, frozenset(row["origins"]), parts, target)

@@ -9,17 +9,19 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import numpy as np
+import pyarrow as pa
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.jobs.pack import conftest
 
+from nextscale.assets.lineage.forget import contains_any
 from nextscale.assets.pack.packing import HELD_OUT_APART, LIMITS, NOTHING_LOST
 from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.manifest import read_table
+from nextscale.infra.outputs.piece_ids import get_curated_id
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.common.formats.schemas import DocumentTokens, SegmentTokens
-from nextscale.jobs.common.formats.token_readers import PackReader
+from nextscale.jobs.common.formats.schemas import DocumentTokens, SegmentTokens, from_row
 from nextscale.jobs.common.models.load import load_text
 from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.pack.long_texts import TextCutter, cut_text, load_decoder
@@ -107,13 +109,20 @@ def pack(write_tokens, tokenizer, tmp_path, monkeypatch):
     return do
 
 
+def list_files(output, held_out):
+    return list(map(str, Path(output.folder).glob(f"data/{'held-out' if held_out else 'packs'}-*.parquet")))
+
+
+def read_documents(file):
+    return [row for pack in read_table(file).to_pylist() for row in pack["documents"]]
+
+
 def read_pieces(output):
     """Return the decoded pieces in the packs, by sample id and by whether they are held out."""
     found = defaultdict(list)
     for held_out in (False, True):
-        reader = PackReader([output.folder], held_out)
-        for one in (one for number in range(len(reader)) for one in reader[number]):
-            found[one.sample_id, held_out].append(TEXT.decode(one.segments[0].ids.tolist()))
+        for row in (row for file in list_files(output, held_out) for row in read_documents(file)):
+            found[get_curated_id(row), held_out].append(TEXT.decode(from_row(row).segments[0].ids.tolist()))
     return found
 
 
@@ -137,6 +146,8 @@ def test_every_text_is_whole_on_one_side(pack, packing):
     assert counts.rejected.keys() == {"held_out", "over_token_cap"}
     assert counts.rejected["over_token_cap"] == 1, "the dialogue is not cut"
     assert counts.total == 31 - metadata["cut_texts"] + metadata["text_pieces"]
+    ids = [row["sample_id"] for file in list_files(output, False) for row in read_documents(file)]
+    assert len(set(ids)) == len(ids)
     for check in (NOTHING_LOST, HELD_OUT_APART, LIMITS):
         assert (verdict := check.run(output)).passed, verdict
 
@@ -147,10 +158,12 @@ def test_control_without_the_cut_texts_are_missing(pack, monkeypatch):
 
 
 def test_a_takedown_removes_every_piece(pack):
-    before = read_pieces(pack("before"))
+    before = read_pieces(first := pack("before"))
     key = max(before, key=lambda key: len(before[key]))
     after = pack("after", forgotten=(key[0],))
     rows = read_table(str(Path(after.folder, "data/catalogue-00000.parquet"))).to_pylist()
     numbers = [(row["piece"], row["reason"]) for row in rows if row["sample_id"] == key[0]]
     assert numbers == [(number, "forgotten") for number, _ in enumerate(before.pop(key), 1)]
     assert read_pieces(after) == before
+    ids = pa.array([key[0]], pa.uint64())
+    assert [contains_any(*list_files(one, key[1]), ids) for one in (first, after)] == [True, False]
