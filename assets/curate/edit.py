@@ -145,6 +145,7 @@ def _source_assets(recipe: Recipe, curation: EditCuration, source: Source) -> li
         )
     read = add_correction(read, source, "6", _ALIGNMENT_CORRECTION)
     read = add_correction(read, source, "7", f"{LIST_CORRECTION}, and {PREVIEW_CORRECTION}")
+    read = add_correction(read, source, "8", TAKEDOWN_CORRECTION)
     asked = vlm_asset_fields("3", vlm if "vlm" in (curation.judge, curation.tasks) else None)
     asked |= add_correction(asked, source, "5", _TASK_CORRECTION)
     return [
@@ -154,7 +155,7 @@ def _source_assets(recipe: Recipe, curation: EditCuration, source: Source) -> li
             (listed,),
             EditScoreSettings(source=source, limits=curation.limits),
             "Every pair, decoded and scored: how much changed, where, and how well the rest is preserved.",
-            **add_correction(read, source, "8", TAKEDOWN_CORRECTION),
+            **add_correction(read, source, "9", "instructions keep their spaces and line breaks"),
         ),
         *scores,
         stage(

@@ -24,6 +24,7 @@ from nextscale.jobs.common.vlm.open import open_vlm
 from nextscale.jobs.common.vlm.question import A, Question, Reply, Vlm
 from nextscale.jobs.common.vlm.settings import SourceText, VlmSettings
 from nextscale.jobs.common.vlm.transcript import Transcript
+from nextscale.jobs.curate.captions import normalise
 from nextscale.jobs.curate.catalogue import (
     CHANGED_OUTCOME,
     kept_rows,
@@ -131,7 +132,7 @@ class Judge(VlmWorker[ShardRows]):
             elif task := task_of_truth(row["truth"]):
                 found[key] = task, "truth"
             else:
-                unknown[key] = row["instruction"]
+                unknown[key] = normalise(row["instruction"])
         questions = (_task_question(key, text) for key, text in unknown.items())
         for reply in _ask(self._classify, self._settings.tasks, questions, transcript):
             if reply.answer is not None:
@@ -150,7 +151,11 @@ class Judge(VlmWorker[ShardRows]):
                 key = format_id(row["sample_id"])
                 own = measured_verdict(row, EditRecord(row["source"]), tasks[key][0])
                 yield Question(
-                    key, "edit_judge", EditVerdict, values={"instruction": row["instruction"]}, own=own
+                    key,
+                    "edit_judge",
+                    EditVerdict,
+                    values={"instruction": normalise(row["instruction"])},
+                    own=own,
                 )
             return
         for row, record in read_again(part, self._settings.source, skip_changed=True):
@@ -160,7 +165,7 @@ class Judge(VlmWorker[ShardRows]):
                 "edit_judge",
                 EditVerdict,
                 images=(record.inputs[row["compared"]], record.output or b""),
-                values={"instruction": row["instruction"]},
+                values={"instruction": normalise(row["instruction"])},
                 own=measured_verdict(row, record, tasks[key][0]) if measures else None,
                 max_pixels=max(w * h for w, h in zip(row["width"], row["height"], strict=True)),
             )

@@ -14,6 +14,7 @@ from typing import Any
 
 import pyarrow as pa
 
+from nextscale.jobs.curate.captions import normalise
 from nextscale.jobs.curate.catalogue import set_column
 from nextscale.jobs.curate.edit.settings import TASKS
 
@@ -35,10 +36,10 @@ def add_peer_columns(edits: pa.Table) -> pa.Table:
         return edits
     rows, groups = edits.select(["instruction", "source_task", *_MEASURES]).to_pylist(), defaultdict(list)
     for row in (row for row in rows if row["content_change"] is not None):
-        groups[_normalise(row["instruction"])].append(row)
+        groups[_make_key(row["instruction"])].append(row)
     summaries = {instruction: _summarise(some) for instruction, some in groups.items()}
     values = [
-        summaries[_normalise(row["instruction"])]
+        summaries[_make_key(row["instruction"])]
         if row["content_change"] is not None and row["source_task"] not in TASKS
         else (None,) * len(FIELDS)
         for row in rows
@@ -48,8 +49,8 @@ def add_peer_columns(edits: pa.Table) -> pa.Table:
     return edits
 
 
-def _normalise(instruction: str) -> str:
-    return instruction.casefold().rstrip(".! ")
+def _make_key(instruction: str) -> str:
+    return normalise(instruction).casefold().rstrip(".! ")
 
 
 def _summarise(rows: Sequence[Row]) -> tuple[float | None, ...]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 import pyarrow as pa
 
 from nextscale.jobs.common.media.words import letters
+from nextscale.jobs.curate.captions import normalise
 from nextscale.jobs.curate.edit.changes import COLUMNS, measure_change
 from nextscale.jobs.curate.rules import Rule
 
@@ -13,7 +14,7 @@ _SIZES = ("width", "height", "compared")
 
 def instruction_letters(edits: pa.Table) -> list[int]:
     """Count the letters in each edit's instruction, in the same way as for captions."""
-    return [letters(text) for text in edits["instruction"].to_pylist()]
+    return [letters(normalise(text)) for text in edits["instruction"].to_pylist()]
 
 
 def instruction_length(edits: pa.Table) -> list[int]:

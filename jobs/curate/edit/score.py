@@ -98,9 +98,9 @@ def score_row(record: EditRecord, shard: Shard, limits: EditLimits) -> dict[str,
     The row of an unusable record has a reason and no measures.
     """
     pictures = [*record.inputs, record.output] if record.output is not None else []
-    instruction = normalise(record.instruction or "")
+    instruction = record.instruction or ""
     row: dict[str, Any] = {
-        "sample_id": edit_id(instruction, pictures, record.source),
+        "sample_id": edit_id(normalise(instruction), pictures, record.source),
         "source": record.source,
         "reason": record.reason,
         "detail": record.detail,

@@ -19,6 +19,7 @@ from __future__ import annotations
 
 import re
 
+from nextscale.jobs.curate.captions import normalise
 from nextscale.jobs.ingest.sources.settings import EditTask
 
 Rule = tuple[EditTask, re.Pattern[str]]
@@ -61,22 +62,22 @@ _END = r"(?:\s+(?:colou?r|instead|please|now|in colou?r|tone|material))*\W*$"
 
 def task_by_words(instruction: str) -> EditTask | None:
     """Return the edit task that an instruction's keywords indicate, or None if no rule matches."""
-    return next((task for task, pattern in _RULES if pattern.search(instruction)), None)
+    return next((task for task, pattern in _RULES if pattern.search(normalise(instruction))), None)
 
 
 def mentions_tone(instruction: str) -> bool:
     """Return whether an English instruction may ask for other colours or light in the whole image."""
-    return _TONE_WORDS.search(instruction) is not None
+    return _TONE_WORDS.search(normalise(instruction)) is not None
 
 
 def mentions_detail(instruction: str) -> bool:
     """Return whether an English instruction may ask for more or less fine detail, as blurring does."""
-    return _DETAIL_WORDS.search(instruction) is not None
+    return _DETAIL_WORDS.search(normalise(instruction)) is not None
 
 
 def mentions_framing(instruction: str) -> bool:
     """Return whether an English instruction may ask to move the whole image, as adding a border does."""
-    return _FRAMING_WORDS.search(instruction) is not None
+    return _FRAMING_WORDS.search(normalise(instruction)) is not None
 
 
 def _compile_words(*choices: str) -> re.Pattern[str]:

@@ -211,3 +211,15 @@ def test_gentle_edits_do_not_sink_their_subset_but_wrong_targets_do(
 
     assert curate("warm", "Make the lighting warmer.", warm) == [None] * 20
     assert curate("shifted", "Add a ball.", shift) == ["bad_edit"] * 2 + ["bad_subset"] * 18
+
+
+def test_an_instruction_is_stored_as_written_and_judged_without_its_spacing():
+    before, after = (encode_image(Image.new("RGB", (64, 64), one), "PNG") for one in ("red", "blue"))
+    texts = (" Remove  the\ncafe\u0301 ", "Remove the caf\u00e9", " \n\t ")
+    records = (EditRecord("a#0", (before,), after, text) for text in texts)
+    rows = [score_row(one, Shard("0", ()), EditLimits()) | {"embedded_images": None} for one in records]
+    assert tuple(row["instruction"] for row in rows) == texts
+    assert rows[0]["sample_id"] == rows[1]["sample_id"]
+    assert task_by_words(texts[0]) == "remove"
+    blank = decide(pa.Table.from_pylist([rows[2] | {"sample_id": 1}]), EditFilters())
+    assert blank["reason"].to_pylist() == ["no_instruction"]
