@@ -30,7 +30,10 @@ from nextscale.jobs.ingest.sources.settings import MessagesSource
 _CHAT_CORRECTION = WrongResult(
     "dialogues that have images, videos or sounds, or are labelled as bad, are rejected"
 )
-_RENDERED_CORRECTION = "rendered chats are read as dialogues, and a shared instruction makes no duplicate"
+_RENDERED_CORRECTION = (
+    "rendered chats are read as dialogues, a shared instruction makes no duplicate, and a dialogue that ends "
+    "with a question is rejected instead of shortened"
+)
 
 
 def assets(recipe: Recipe) -> list[JobAsset]:

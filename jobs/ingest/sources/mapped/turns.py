@@ -169,7 +169,9 @@ def parse_message(message: Any) -> tuple[Turn, list[Media | None]]:
     content = message.get("content") or message.get("value") or ""
     text, images = "", list[Media | None]()
     for part in content if isinstance(content, list) else [content]:
-        if isinstance(part, dict) and (part.get("type") in _IMAGE_TYPES or part.get("image")):
+        if role == "assistant" and not text and (thoughts := _find_thoughts(part)) is not None:
+            message = message | {"reasoning_content": f"{message.get('reasoning_content') or ''}{thoughts}"}
+        elif isinstance(part, dict) and (part.get("type") in _IMAGE_TYPES or part.get("image")):
             images += as_media(next(filter(None, map(part.get, _IMAGE_KEYS)), None))
             text += f"{IMAGE_MARK}\n"
         elif isinstance(piece := _text_of(part), str):
@@ -177,6 +179,15 @@ def parse_message(message: Any) -> tuple[Turn, list[Media | None]]:
         else:
             raise ValueError("a message with content other than text")
     return Turn(role, _prepend_thoughts(message, text) if role == "assistant" else text), images
+
+
+def _find_thoughts(part: Any) -> str | None:
+    """Return the text of a part of a message that holds reasoning, or None for any other part."""
+    if not (isinstance(part, dict) and part.get("type") in _THOUGHT_KEYS):
+        return None
+    return next(
+        (part[key] for key in ("value", "text", *_THOUGHT_KEYS) if isinstance(part.get(key), str)), None
+    )
 
 
 def _require_full_loss(answer: Mapping[str, Any]) -> None:

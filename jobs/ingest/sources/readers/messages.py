@@ -124,7 +124,7 @@ def _record(place: str, fields: Mapping[str, Any], keys: Sequence[str], max_byte
 def _turns(fields: Mapping[str, Any], keys: Sequence[str]) -> tuple[Turn, ...]:
     """Convert a record's messages to dialogue turns.
 
-    Consecutive messages of one role are joined. Messages after the last assistant message are dropped.
+    Consecutive messages of one role are joined.
 
     Raises:
         ValueError: the messages are not a dialogue that can be trained on. The error says why.
@@ -137,17 +137,17 @@ def _turns(fields: Mapping[str, Any], keys: Sequence[str]) -> tuple[Turn, ...]:
     prompts = [one for key in _SYSTEM_KEYS if isinstance(one := fields.get(key), str) and one.strip()]
     if prompts and said and said[0].role != "system":
         said.insert(0, Turn("system", prompts[0]))
-    while said and said[-1].role != "assistant":
-        said.pop()
     if blank := next((turn for turn in said if not turn.text.strip()), None):
         raise ValueError(f"a message of the {blank.role} is empty")
     runs = (list(same) for _, same in groupby(said, attrgetter("role")))
     turns = tuple(replace(run[0], text="\n\n".join(turn.text for turn in run)) for run in runs)
     roles = [turn.role for turn in turns]
-    if not roles:
+    if "assistant" not in roles:
         raise ValueError("no assistant message")
     if "system" in roles[1:]:
         raise ValueError("a system message after the first turn")
+    if roles[-1] != "assistant":
+        raise ValueError("the last question has no answer")
     if "user" not in roles[: roles.index("assistant")]:
         raise ValueError("the assistant speaks before the user")
     return turns

@@ -59,7 +59,7 @@ def turns_of(record):
         chat(SYSTEM, USER, ASSISTANT),
         answered(loss=True, weight=1.0, masked=False, train=None, reasoning_content=""),
         chat(SYSTEM, USER, ASSISTANT, tools="[]", objects=["a dog"]),
-        chat(("developer", "Be brief."), USER, ASSISTANT, ("user", "Thanks.")),
+        chat(("developer", "Be brief."), USER, ASSISTANT),
         chat(("system", ""), USER, ASSISTANT, system_prompt="Be brief."),
         chat(SYSTEM, USER, ASSISTANT, system="Be brief."),
         chat(SYSTEM, ("user", [{"type": "text", "text": "2 +"}, {"type": "text", "text": " 2?"}]), ASSISTANT),
@@ -80,6 +80,7 @@ def test_the_usual_forms_give_the_same_turns(row, tmp_path):
     [
         ({"text": "a"}, "no list of messages"),
         ({"messages": ["a"]}, "not an object"),
+        (chat(USER, ASSISTANT, ("user", "Thanks.")), "last question has no answer"),
         (chat(SYSTEM, USER), "no assistant message"),
         (chat(USER, ("assistant", None)), "assistant is empty"),
         (chat(SYSTEM, ASSISTANT, USER, ASSISTANT), "before the user"),
@@ -101,6 +102,14 @@ def test_what_cannot_be_learnt_as_meant_is_rejected(row, why, tmp_path):
     assert (bad.reason, bad.text) == ("no_dialogue", None)
     assert why in bad.detail
     assert turns_of(good) == [("user", "2 + 2?\n\n2 + 2?"), ASSISTANT]
+
+
+@pytest.mark.parametrize(
+    "part", [{"type": "reasoning", "value": "Add."}, {"type": "thinking", "thinking": "Add."}]
+)
+def test_a_part_with_reasoning_goes_into_the_think_block(part, tmp_path):
+    (record,) = read(write(tmp_path, chat(USER, ("assistant", [part, {"type": "text", "text": "4"}]))))
+    assert turns_of(record) == [USER, ("assistant", "<think>\nAdd.\n</think>\n\n4")]
 
 
 def test_parquet_and_arrays_are_read_and_recognised(tmp_path):
