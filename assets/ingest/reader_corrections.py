@@ -26,7 +26,8 @@ MARK_CORRECTION = "the markers of other tools are removed from captions"
 PREVIEW_CORRECTION = "the preview in a RAW file is not taken for the photo"
 TAKEDOWN_CORRECTION = "a takedown follows each image of a record, and the copies of these images"
 DIALOGUE_CORRECTION = (
-    "dialogues with masked answers, tools or unfilled placeholders are rejected, and reasoning is kept"
+    "dialogues with masked answers, tools, empty questions or unfilled placeholders are rejected, and "
+    "reasoning is kept"
 )
 VERBATIM_CORRECTION = "a source's instructions and answers are kept as they are or rejected, never rewritten"
 _TAR_CORRECTION = "a tar that is cut short or has a damaged header is reported on every release of Python"

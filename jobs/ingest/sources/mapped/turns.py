@@ -141,6 +141,10 @@ def validate_turns(turns: Sequence[Turn], pictures: int) -> tuple[str | None, st
         return "image_marks", f"{marks} image placeholders for {pictures} images"
     if any(not turn.text.replace(IMAGE_MARK, "").strip() for turn in turns if turn.role == "assistant"):
         return "no_dialogue", "an empty answer"
+    # Two answers would run together. Images without placeholders go into the first question, and so fill it.
+    questions = [turn.text for turn in turns if turn.role == "user"]
+    if not all(map(str.strip, questions[1:] if pictures and not marks else questions)):
+        return "no_dialogue", "an empty question"
     return None, None
 
 

@@ -18,7 +18,9 @@ from nextscale.jobs.common.formats.schemas import from_row
 from nextscale.jobs.common.formats.sequences import as_dialogue
 from nextscale.jobs.common.models.load import load_text
 from nextscale.jobs.curate.catalogue import read_catalogue
+from nextscale.jobs.ingest.sources import Turn
 from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.mapped.turns import validate_turns
 from nextscale.jobs.ingest.sources.read import read_texts
 from nextscale.jobs.ingest.sources.settings import MessagesSource, Mix, TextJsonlSource
 from nextscale.jobs.ingest.sources.survey.contents import contents_of
@@ -110,6 +112,15 @@ def test_what_cannot_be_learnt_as_meant_is_rejected(row, why, tmp_path):
 def test_a_part_with_reasoning_goes_into_the_think_block(part, tmp_path):
     (record,) = read(write(tmp_path, chat(USER, ("assistant", [part, {"type": "text", "text": "4"}]))))
     assert turns_of(record) == [USER, ("assistant", "<think>\nAdd.\n</think>\n\n4")]
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "is_kept"),
+    [("", "And?", True), ("Hi.", "<image>", True), ("<image>", " ", False), ("", "<image>", False)],
+)
+def test_a_visual_question_needs_a_text_or_an_image(first, second, is_kept):
+    turns = [Turn(*one) for one in (("user", first), ASSISTANT, ("user", second), ASSISTANT)]
+    assert validate_turns(turns, 1) == ((None, None) if is_kept else ("no_dialogue", "an empty question"))
 
 
 def test_parquet_and_arrays_are_read_and_recognised(tmp_path):
