@@ -124,6 +124,17 @@ def begin_id_of(text: TextTokenizer) -> int | None:
     return text.begin_id if isinstance(text, _PretrainedTokenizer) else None
 
 
+def list_marker_ids(text: TextTokenizer) -> list[int]:
+    """Return the ids of the special tokens in a tokenizer's chat markers, without their ordinary words."""
+    assert isinstance(text, _Loaded)
+    if (markers := text.markers) is None:
+        return []
+    of_system = (*markers.system.begin, *markers.system.question) if markers.system else ()
+    return sorted(
+        {*markers.begin, *markers.answer, *markers.end, *markers.go_on, *of_system} & text.added_ids()
+    )
+
+
 def has_vocabulary(folder: Path) -> bool:
     """Return whether a model's folder contains the vocabulary files of a text tokenizer."""
     return any(any(folder.glob(pattern)) for pattern in _VOCABULARY_FILES)

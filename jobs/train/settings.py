@@ -142,7 +142,7 @@ class Stage(Section):
     """The settings of a LoRA to train instead of all weights, such as `{rank: 16}`.
 
     The weights added for images are trained too, if `trainable` names them or if they have never been
-    trained. The stage's output is the merged model.
+    trained. With `dialogue`, so are the rows of the chat markers. The stage's output is the merged model.
     """
     steps: int = Field(default=0, ge=0)
     """The number of optimizer steps. Set one of `steps`, `tokens` and `epochs`, or else `readings`."""
@@ -185,7 +185,8 @@ class Stage(Section):
     embedding_learning_rate: float | None = Field(default=None, ge=0)
     """The peak learning rate of the text embeddings, on the same schedule. Null: `learning_rate`.
 
-    If most words are rare, try ten times `learning_rate`.
+    If most words are rare, try ten times `learning_rate`. 0 freezes the embeddings, which then need no
+    gradient or optimizer state. With `dialogue`, the rows of the chat markers still learn at `learning_rate`.
     """
     optimizer: OptimizerName = "adamw"
     """The optimizer. `muon` updates the decoder's matrices with Muon, and all other weights with AdamW.

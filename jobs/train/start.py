@@ -46,6 +46,7 @@ from nextscale.model.meta_init import allocate, init_on_meta
 from nextscale.model.text import without_added_markers
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.model import NextScaleTransformer
+from nextscale.model.transformer.network.token_rows import locate_row
 
 
 def first_checkpoint(task: Task[TrainSettings], world: World = ALONE) -> Saved | None:
@@ -68,7 +69,7 @@ def start_model(
 ) -> NextScaleTransformer:
     """Build a stage's initial model: the previous stage's model, a base model, or a newly initialised one.
 
-    Weights that the stage does not train are frozen. A LoRA is not added yet.
+    Weights that the stage does not train are frozen. A LoRA and the rows of chat markers are not added yet.
 
     Args:
         task: the stage's task.
@@ -110,16 +111,23 @@ def start_model(
     if world.rank == 0 and (warning := _dialogue_warning(name, stage, config.dialogue)):
         world.log(warning)
     model.config = replace(config, dialogue=stage.dialogue if stage.learning_rate else config.dialogue)
+    _freeze_weights(model, stage, has_new_weights=source is None or has_new_inputs)
+    model.model.set_checkpointing(stage.gradient_checkpointing)
+    return model.train()
+
+
+def _freeze_weights(model: NextScaleTransformer, stage: Stage, has_new_weights: bool) -> None:
+    """Freeze the weights that a stage does not train. A LoRA stage trains image weights that are new."""
     if stage.trainable != "all" or stage.lora:
         model.requires_grad_(False)
-        if stage.trainable != "all" or source is None or has_new_inputs:
+        if stage.trainable != "all" or has_new_weights:
             model.visual.requires_grad_(stage.trainable != "head")
             model.visual_head.requires_grad_(stage.trainable != "connector")
+    if stage.embedding_learning_rate == 0:
+        model.model.embed_tokens.requires_grad_(False)
     # Extra inputs compare sums of code embeddings, which would lose their meaning if the rows drifted.
     if model.config.extra_inputs:
         model.visual.codebook.requires_grad_(False)
-    model.model.set_checkpointing(stage.gradient_checkpointing)
-    return model.train()
 
 
 def _build_on_rank_zero(world: World, build: Callable[[], NextScaleTransformer]) -> NextScaleTransformer:
@@ -243,7 +251,11 @@ def _read_model_index(output: str) -> tuple[list[FileEntry], TransformerConfig, 
 @torch.no_grad()
 def overwrite(model: nn.Module, saved: Saved, world: World = ALONE) -> None:
     """Copy a checkpoint's weights into the model. Weights that the checkpoint's stage froze are unchanged."""
-    trained = {name: p for name, p in model.named_parameters() if name in saved.tensors}
+    parameters = dict(model.named_parameters())
+    trained: dict[str, torch.Tensor] = {name: p for name, p in parameters.items() if name in saved.tensors}
+    for name in sorted(saved.tensors):
+        if place := locate_row(name):
+            trained[name] = parameters[place[0]][place[1]]
     for name, weight in world.read_once(saved.tensors, {name: p.shape for name, p in trained.items()}):
         trained[name].copy_(weight)
 

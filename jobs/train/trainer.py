@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import zlib
+from collections import ChainMap
 from collections.abc import Generator, Iterator
 from dataclasses import replace
 from functools import partial
@@ -19,6 +20,7 @@ from nextscale.infra.outputs.manifest import (
     read_manifest,
 )
 from nextscale.jobs.common.formats.token_readers import PackReader
+from nextscale.jobs.common.models.load import load_text
 from nextscale.jobs.common.runtime.prefetch import load_ahead, spare_cores
 from nextscale.jobs.common.training.checkpoints.merged_lora import FACTORS
 from nextscale.jobs.common.training.checkpoints.reading import Saved, read_resumed
@@ -32,6 +34,7 @@ from nextscale.jobs.common.training.loop import (
     shared_checkpoints,
 )
 from nextscale.jobs.common.training.optimizers.engine import Engine, start_engine
+from nextscale.jobs.common.training.optimizers.groups import MOMENTS
 from nextscale.jobs.common.training.optimizers.settings import OPTIMIZERS
 from nextscale.jobs.common.training.precision import choose_training_dtype, how_to_compute
 from nextscale.jobs.common.training.process_group import PastMetrics, World
@@ -59,8 +62,10 @@ from nextscale.jobs.train.step_metrics import (
     average_losses,
     measure_expert_loads,
 )
+from nextscale.model.text import list_marker_ids
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.network.lora import SCALE, is_lora
+from nextscale.model.transformer.network.token_rows import locate_row
 
 _WARMUP_STEPS = 20
 
@@ -87,6 +92,8 @@ class StageTrainer:
         # The model starts from an earlier stage, a base model, a language model or random weights.
         start = first_checkpoint(task, world)
         self.model, self._sizes = _build_model(task, start, world)
+        # A checkpoint lacks the rows of the chat markers if its training did not train them separately.
+        self._initial_rows = world.on_first(partial(_copy_initial_rows, self.model))
         self._start = start if start and _has_optimizer_state(start, self.model) else None
 
         # The data of a step depends only on the seed and the step number.
@@ -148,7 +155,7 @@ class StageTrainer:
         if found := saved or self._start:
             # The optimizer's step count excludes skipped steps.
             updates = sum("skipped" not in row for row in before + rows)
-            self._engine.restore(found.tensors, updates)
+            self._engine.restore(ChainMap(found.tensors, self._initial_rows), updates)
         if self._world.rank == 0 and (earlier := before or _read_earlier_metrics(self._stage.start_from)):
             self._world.show(PastMetrics([row | {"step": row["step"] - len(earlier)} for row in earlier]))
         self._rows = rows  # the loop appends to this list
@@ -220,6 +227,7 @@ class StageTrainer:
         if saved is None and (resumed := self._stage.locate_resumed_run(self._task.output)):
             saved = read_resumed(resumed, self._stage.resumed_steps, self._world, self.model.config)
             key = f"stages.{self._task.settings.stage_name}.resume_from"
+            self._world.on_first(partial(_require_same_freezing, saved, self.model, key))
             self._world.log(
                 f"continuing from step {self._stage.resumed_steps} of {name_of(resumed)}, on the current "
                 f"data. To train from step 1: nextscale run --set {key}=null"
@@ -282,6 +290,9 @@ def _build_model(
         # With the same initial factors, successive stages would learn in the same subspace.
         seed = zlib.crc32(f"{task.seed}/{task.settings.stage_name}".encode())
         model.add_lora(lora.rank, lora.alpha or lora.rank, lora.targets, seed)
+    if stage.dialogue and stage.trains_language_model:
+        # A base model has never seen its chat markers. With frozen rows, it could not learn to end a turn.
+        model.train_rows(list_marker_ids(load_text(task.settings.model.text_tokenizer)))
     model.model.set_compilation(stage.compile or world.device.type == "cuda")
     trained = sum(p.numel() for p in model.parameters() if p.requires_grad)
     return model, {"parameters": parameters, "trained_parameters": trained}
@@ -289,7 +300,32 @@ def _build_model(
 
 def _has_optimizer_state(saved: Saved, model: NextScaleTransformer) -> bool:
     # Every optimizer stores `exp_avg`, so that a training can go on with another optimizer.
-    return all(f"{name}/exp_avg" in saved.tensors for name, p in model.named_parameters() if p.requires_grad)
+    trained = (name for name, p in model.named_parameters() if p.requires_grad and not locate_row(name))
+    return all(f"{name}/exp_avg" in saved.tensors for name in trained)
+
+
+def _require_same_freezing(saved: Saved, model: NextScaleTransformer, key: str) -> None:
+    """Refuse a checkpoint whose training differs from this stage in whether the text embeddings learn."""
+    name, weight_VE = "model.embed_tokens.weight", model.model.embed_tokens.weight
+    if name in saved.tensors:
+        is_same = weight_VE.requires_grad or saved.tensors[name].equal(weight_VE)
+    else:
+        is_same = not weight_VE.requires_grad
+    if not is_same:
+        what = "the text embeddings are frozen in only one of this stage and the checkpoint's training"
+        raise UserError(
+            what, key, "Restore embedding_learning_rate, or set this to null to train from step 1"
+        )
+
+
+def _copy_initial_rows(model: NextScaleTransformer) -> dict[str, torch.Tensor]:
+    """Return the rows of the chat markers, with an empty optimizer state, named as in checkpoints."""
+    found = {}
+    for name, row_E in model.named_parameters():
+        if locate_row(name):
+            found[name] = row_E.detach().clone()
+            found |= {f"{name}/{moment}": torch.zeros_like(row_E) for moment in MOMENTS}
+    return found
 
 
 def _open_packs(

@@ -25,6 +25,7 @@ from torch import Tensor, nn
 from torch.autograd.function import once_differentiable
 
 from nextscale.model.autocast import suspend_autocast
+from nextscale.model.transformer.network.token_rows import TokenRows
 
 MAX_LOGITS = 2**24
 """The maximum number of logits in memory at once on a CPU: 64 MiB in fp32."""
@@ -51,7 +52,7 @@ _FP16_PEAK = 2.0**15
 Most probabilities in a large vocabulary are below fp16's smallest normal number, 6e-5.
 """
 
-UseWeight = Callable[[Tensor, Tensor], Any]
+UseWeight = Callable[..., Any]
 
 
 @dataclass(frozen=True)
@@ -70,19 +71,23 @@ class LossReport:
     """
 
 
-class OutputHead(nn.Linear):
+class OutputHead(TokenRows, nn.Linear):
     """A linear layer that maps hidden states to the logits of one part of the vocabulary."""
 
     def __init__(self, hidden: int, rows: int) -> None:
         super().__init__(hidden, rows, bias=False)
 
     def forward(self, hidden: Tensor, use: UseWeight | None = None) -> Any:
-        """Return the logits [..., V] of hidden states [..., E] or, if given, `use(hidden, weight)`.
+        """Return the logits [..., V] of hidden states [..., E] or, if given, `use(hidden, *parts)`.
 
         A sharded weight is gathered only while its module is being called, so any other computation with the
-        weight [V, E] must go through `use`.
+        weight [V, E] must go through `use`, which gets the parts that `split_weight` returns.
         """
-        return super().forward(hidden) if use is None else use(hidden, self.weight)
+        if use is not None:
+            return use(hidden, *self.split_weight())
+        if not self.trained_ids:
+            return super().forward(hidden)
+        return torch.cat([nn.functional.linear(hidden, part_VE) for part_VE in self.split_weight()], dim=-1)
 
 
 def weighted_loss(
@@ -99,7 +104,8 @@ def weighted_loss(
     Args:
         targets_P: the target of each position, as a row index that runs consecutively across the heads.
         heads: the output heads, which share one softmax.
-        rows: the rows of the last head that take part in the softmax and in the numbering of targets.
+        rows: the rows of the last head that take part in the softmax and in the numbering of targets. A
+            head with separately trained rows cannot be limited in this way.
     """
     learning = torch.is_grad_enabled()
 
@@ -122,9 +128,9 @@ def _call_with_gathered_weights(
         return use(hidden_PE)
     first, *others = heads
 
-    def inside(hidden_PE: Tensor, weight_VE: Tensor) -> Any:
+    def inside(hidden_PE: Tensor, *parts_VE: Tensor) -> Any:
         return _call_with_gathered_weights(
-            others, hidden_PE, lambda hidden, *weights: use(hidden, weight_VE, *weights)
+            others, hidden_PE, lambda hidden, *weights: use(hidden, *parts_VE, *weights)
         )
 
     return first(hidden_PE, inside)
@@ -137,7 +143,7 @@ def _split_aligned(head_VE: Tensor) -> Sequence[Tensor]:
     others.
     """
     rest = len(head_VE) % _ALIGNED
-    if not head_VE.is_cuda or not rest:
+    if not head_VE.is_cuda or rest in (0, len(head_VE)):
         return [head_VE]
     return torch.split(head_VE, [len(head_VE) - rest, rest])
 

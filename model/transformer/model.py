@@ -26,6 +26,7 @@ from nextscale.model.transformer.network.decoder import Decoder
 from nextscale.model.transformer.network.experts import BALANCE_WEIGHT, balance, upcycled
 from nextscale.model.transformer.network.extra_inputs import WINDOW_CELLS, ExtraInputs
 from nextscale.model.transformer.network.lora import add_factors, merge_lora
+from nextscale.model.transformer.network.token_rows import copy_rows, merge_rows
 from nextscale.model.transformer.network.visual import VisualEmbedding
 from nextscale.model.transformer.sequence.layout import PADDING, PackedBatch
 from nextscale.model.transformer.sequence.passes import PASS_WINDOW_CELLS, PassInputs
@@ -219,6 +220,19 @@ class NextScaleTransformer(nn.Module):
         add_factors(self, rank, alpha / rank, targets, seed)
         self.lora_scale = alpha / rank
 
+    def train_rows(self, ids: Collection[int]) -> None:
+        """Let the rows of these text tokens learn in the text embedding and head, wherever those are frozen.
+
+        The other rows get no gradient. Saving merges the trained rows into their matrices.
+        """
+        embedding, head = self.model.embed_tokens, self.lm_head
+        if not embedding.weight.requires_grad:
+            embedding.set_rows(rows_E := copy_rows(embedding.weight, ids))
+            if self.config.tie_embeddings:
+                head.set_rows(rows_E)
+        if not (head.weight.requires_grad or self.config.tie_embeddings):
+            head.set_rows(copy_rows(head.weight, ids))
+
     def with_adapter(self, scales: int, rank: int, seed: int) -> Self:
         """Return a model with a new low-rank adapter for the first `scales` scales, and all else frozen.
 
@@ -365,11 +379,11 @@ class NextScaleTransformer(nn.Module):
         return model
 
     def save_pretrained(self, folder: Path | str, max_file_bytes: int = MAX_FILE_BYTES) -> None:
-        """Save the model into a folder, with any LoRA merged: first the safetensors, then `config.json`.
+        """Save the model into a folder, with any LoRA and trained rows merged, and `config.json` last.
 
         Weights larger than `max_file_bytes` are split into several files.
         """
-        weights = merge_lora(dict(self.named_parameters()), self.lora_scale)
+        weights = merge_rows(merge_lora(dict(self.named_parameters()), self.lora_scale))
         save_model(weights, self.config, Path(folder), max_file_bytes)
 
     @classmethod

@@ -1,12 +1,13 @@
 """Reduce an export to a LoRA on top of a base model, and merge such an export back into a full one.
 
     adapter_config.json          as in PEFT; `nextscale.base_sha256` identifies the base's weights
-    adapter_model.safetensors    the LoRA factors under PEFT's names, and fully trained or added weights
+    adapter_model.safetensors    the LoRA factors under PEFT's names, and fully trained or added weights.
+                                 The trained rows of chat markers are stored as PEFT's trainable tokens
 
 The other files are the same as in any export, except that a part has no weight files if its weights equal the
 base's. The base is another export or a language model.
 
-Shapes: E inputs, O outputs, R rank.
+Shapes: E inputs, O outputs, R rank, V text tokens, M tokens with a trained row.
 """
 
 from __future__ import annotations
@@ -50,7 +51,13 @@ from nextscale.model.transformer.network.lora import (
     read_lora_update,
 )
 
-_FORMAT = 1
+_FORMAT, _FORMAT_WITH_ROWS = 1, 2
+_ROWS = "token_adapter.trainable_tokens_delta"
+"""The suffix under which PEFT stores the trained rows of a layer. Despite the name, they replace the rows."""
+_TOKEN_LAYERS = {"embed_tokens": "model.embed_tokens", "lm_head": "lm_head"}
+"""The layers that have a row for each text token, by their names in `trainable_token_indices`."""
+_MAX_ROWS = 64
+"""The maximum number of changed rows that count as chat markers. With more, the whole layer was trained."""
 _PREFIX = "base_model.model."
 """The prefix of every tensor name in PEFT's files."""
 _TRANSFORMER = "transformer"
@@ -78,6 +85,8 @@ class _Config(BaseModel):
     r: int = Field(ge=1)
     lora_alpha: FiniteFloat
     """PEFT's LoRA alpha. Exports set it equal to `r`, because the factors already include the scale."""
+    trainable_token_indices: dict[str, list[int]] = {}
+    """The ids of the tokens whose rows were trained, by layer."""
     nextscale: _Identity
 
 
@@ -102,6 +111,7 @@ def reduce_to_lora(folder: Path, base: str, factors: Sequence[Mapping[str, Tenso
         others = {
             name: end[name] for name in end if name not in start or not _is_same(start[name], end[name])
         }
+        token_ids, rows = _take_trained_rows(start, others)
         updates = _find_matching_updates(factors, start, others)
     borrowed = [
         p for p in _PARTS if (folder / p).is_dir() and _are_equal(_read(folder / p), _read(whole / p))
@@ -109,7 +119,7 @@ def reduce_to_lora(folder: Path, base: str, factors: Sequence[Mapping[str, Tenso
     for path in [path for part in (_TRANSFORMER, *borrowed) for path in (folder / part).glob("model*")]:
         path.unlink()
     rank = max(len(a_RE) for _, a_RE in updates.values())
-    tensors = {name: weight for name, weight in others.items() if name not in updates}
+    tensors = rows | {name: weight for name, weight in others.items() if name not in updates}
     for name, (b_OR, a_RE) in updates.items():
         # Stages may have adapted different layers, but PEFT has one rank for all.
         layer, missing = name.removesuffix(".weight"), rank - len(a_RE)
@@ -117,12 +127,14 @@ def reduce_to_lora(folder: Path, base: str, factors: Sequence[Mapping[str, Tenso
         tensors[f"{layer}{B}.weight"] = torch.nn.functional.pad(b_OR, (0, missing))
     data = save({_PREFIX + name: tensor for name, tensor in tensors.items()}, {"format": "pt"})
     (folder / LORA_WEIGHTS).write_bytes(data)
+    version = _FORMAT_WITH_ROWS if token_ids else _FORMAT
     config = _base_reference(base, target) | {
         "peft_type": "LORA",
         "r": rank,
         "lora_alpha": rank,
         "target_modules": sorted({name.split(".")[-2] for name in updates}),
-        "nextscale": _Identity(base_sha256=_checksum(stored), borrowed=borrowed).model_dump(),
+        **({"trainable_token_indices": token_ids} if token_ids else {}),
+        "nextscale": _Identity(format=version, base_sha256=_checksum(stored), borrowed=borrowed).model_dump(),
     }
     (folder / LORA_CONFIG).write_text(json.dumps(config, indent=2) + "\n", encoding="utf-8")
 
@@ -182,6 +194,9 @@ def _merge(folder: Path, lora: _Config, base: Path, place: Path) -> None:
             if not _fits(b_OR, a_RE, weight):
                 raise ValueError(f"the LoRA matrices of {name} do not match its shape")
             weight = add_to_weight(weight.float(), b_OR.float() * (lora.lora_alpha / lora.r) @ a_RE.float())
+        layer = name.removesuffix(".weight")
+        if ids := lora.trainable_token_indices.get(layer.removeprefix("model.")):
+            weight = _replace_rows(weight, ids, tensors.pop(f"{layer}.{_ROWS}", None), name)
         weights |= to_fp16({name: weight})
     if tensors:
         raise ValueError(f"the model has no parameter for {min(tensors)}")
@@ -194,6 +209,32 @@ def _merge(folder: Path, lora: _Config, base: Path, place: Path) -> None:
             shutil.copyfile(path, place / part / path.name)
 
 
+def _take_trained_rows(
+    start: Mapping[str, Tensor], changed: dict[str, Tensor]
+) -> tuple[dict[str, list[int]], dict[str, Tensor]]:
+    """Remove a text embedding or head from `changed` if only a few of its rows differ from those in `start`.
+
+    Returns:
+        The token ids of these rows by layer, and the rows by their tensor name.
+    """
+    token_ids, rows = {}, {}
+    for key, layer in _TOKEN_LAYERS.items():
+        name = f"{layer}.weight"
+        if name in changed and name in start and (start_VE := start[name]).shape == changed[name].shape:
+            ids = (start_VE.to(changed[name].dtype) != changed[name]).any(dim=1).nonzero().flatten().tolist()
+            if len(ids) <= _MAX_ROWS:
+                token_ids[key], rows[f"{layer}.{_ROWS}"] = ids, changed.pop(name)[ids]
+    return token_ids, rows
+
+
+def _replace_rows(weight_VE: Tensor, ids: list[int], rows_ME: Tensor | None, name: str) -> Tensor:
+    """Return a copy of the named weight with the trained rows of these token ids."""
+    fits = rows_ME is not None and rows_ME.shape == (len(ids), *weight_VE.shape[1:])
+    if rows_ME is None or not fits or not all(0 <= id_ < len(weight_VE) for id_ in ids):
+        raise ValueError(f"the trained rows of {name} do not match its shape")
+    return weight_VE.float().index_copy(0, torch.tensor(ids), rows_ME.float())
+
+
 def _read_config(folder: Path) -> _Config:
     where = str(folder / LORA_CONFIG)
     try:
@@ -202,7 +243,7 @@ def _read_config(folder: Path) -> _Config:
         first = error.errors()[0]
         what = f"cannot be read ({'.'.join(map(str, first['loc']))}: {first['msg']})"
         raise UserError(what, where, "Export or download the model again") from error
-    require_format(config.nextscale.format, _FORMAT, "the LoRA", where)
+    require_format(config.nextscale.format, _FORMAT_WITH_ROWS, "the LoRA", where)
     return config
 
 

@@ -61,12 +61,15 @@ class Learner:
     rank: int = 0
     """The rank of the LoRA or of GRPO's adapter, or 0 if there is none."""
     targets: tuple[str, ...] = ("attention", "feed_forward")
+    embeddings_learn: bool = True
+    """Whether the text embeddings are trained with the language model. A few marker rows are not counted."""
 
     def build(self, layers: int, dtype: torch.dtype = torch.bfloat16) -> NextScaleTransformer:
         """Build the transformer on the meta device with `layers` layers, and mark its trainable weights."""
         with init_on_meta():
             model = NextScaleTransformer(replace(self.config, layers=layers))
         model.to(dtype).requires_grad_(not self.frozen)
+        model.model.embed_tokens.requires_grad_(self.embeddings_learn and not self.frozen)
         for weight in model.new_parameters().values():
             weight.requires_grad_(self.images_learn or not self.frozen)
         if self.rank:

@@ -68,6 +68,7 @@ def _stage_load(setup: Setup, settings: TrainSettings) -> Load:
             images_learn=stage.trainable != "all" or not knows_images,
             rank=lora.rank if lora else 0,
             targets=tuple((lora or Lora()).targets),
+            embeddings_learn=stage.embedding_learning_rate != 0,
         )
         training = TransformerTraining(
             learner,

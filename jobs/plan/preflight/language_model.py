@@ -68,6 +68,8 @@ def suggest_language_models(recipe: Recipe, fits: Callable[[Recipe], bool]) -> s
 
 def _estimate_cpu_gib(recipe: Recipe) -> float:
     with init_on_meta():
-        parameters = count_parameters(NextScaleTransformer(shapes_of(recipe)))
-    trains_all = any(one.trainable == "all" and not one.lora for one in recipe.stages.values())
-    return parameters * (_WEIGHT_BYTES + _TRAINED_BYTES * trains_all) / 2**30
+        model = NextScaleTransformer(shapes_of(recipe))
+    parameters, embeddings = count_parameters(model), count_parameters(model.model.embed_tokens)
+    stages = (one for one in recipe.stages.values() if one.trainable == "all" and not one.lora)
+    trained = max((parameters - embeddings * (one.embedding_learning_rate == 0) for one in stages), default=0)
+    return (parameters * _WEIGHT_BYTES + trained * _TRAINED_BYTES) / 2**30

@@ -26,6 +26,7 @@ from nextscale.model.transformer.network.attention import Attend
 from nextscale.model.transformer.network.cpu_training import IN_LOSS, Normalisation, in_loss, trains_on_cpu
 from nextscale.model.transformer.network.experts import Experts
 from nextscale.model.transformer.network.kernels import compiled_for_any_length
+from nextscale.model.transformer.network.token_rows import TextEmbedding
 from nextscale.model.transformer.sequence.positions import rotate
 
 Rotation = tuple[Tensor, Tensor]
@@ -149,7 +150,7 @@ class Decoder(nn.Module):
 
     def __init__(self, config: TransformerConfig) -> None:
         super().__init__()
-        self.embed_tokens = nn.Embedding(config.text_vocabulary, config.hidden)
+        self.embed_tokens = TextEmbedding(config.text_vocabulary, config.hidden)
         self.layers = nn.ModuleList(DecoderLayer(config, layer) for layer in range(config.layers))
         self.norm = _RMSNorm(config.hidden, config.norm_epsilon)
         self.checkpointing = False

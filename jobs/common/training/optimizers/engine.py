@@ -56,6 +56,7 @@ from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.network.decoder import DecoderLayer
 from nextscale.model.transformer.network.experts import Experts
 from nextscale.model.transformer.network.lora import merge_lora
+from nextscale.model.transformer.network.token_rows import merge_rows
 
 GRADIENT_CLIP = 1.0
 
@@ -152,7 +153,8 @@ def start_engine(
         offload: whether DeepSpeed keeps and updates the fp32 weights and optimizer state in CPU memory.
         loss: the function to minimise, given the model and a batch. None uses the model's own loss.
         decay_embeddings: whether `weight_decay` also applies to embeddings.
-        embedding_rate: the learning rate of the text embeddings, relative to that of the other weights.
+        embedding_rate: the learning rate of the text embeddings, relative to that of the other weights. 0
+            freezes them, and rows that `train_rows` has separated then learn like the other weights.
         muon: the earlier way to pass `optimizer="sharded_muon"`.
         weights: on rank 0, the original fp32 weights, if the model has already been cast to a lower
             precision.
@@ -169,6 +171,8 @@ def start_engine(
     can_shard = optimizer == ADAMW or spec.update_shard is not None
     if zero_stage is not None and not (can_shard and spec.accepts(zero_stage, offload)):
         raise ValueError(f"optimizer {optimizer} does not support {zero_stage=} with {offload=}")
+    if not embedding_rate:
+        model.model.embed_tokens.weight.requires_grad_(False)
     if weights is None:
         weights = {name: p.data for name, p in model.named_parameters() if world.rank == 0}
     stored = torch.float32 if zero_stage is None else dtype
@@ -536,7 +540,8 @@ class _ZeroEngine:
             if self._world.rank == 0:
                 weights[name] = weight.cpu()
         if self._world.rank == 0:
-            save_model(merge_lora(weights, self._model.lora_scale), self._model.config, Path(folder))
+            merged = merge_rows(merge_lora(weights, self._model.lora_scale))
+            save_model(merged, self._model.config, Path(folder))
 
 
 @contextmanager

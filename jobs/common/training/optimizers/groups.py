@@ -36,7 +36,8 @@ def parameter_groups(
     """
     embeddings = {module.weight for module in model.modules() if isinstance(module, nn.Embedding)}
     rates: dict[Tensor, float] = dict.fromkeys(model.new_parameters().values(), new_rate)
-    rates[model.model.embed_tokens.weight] = embedding_rate
+    # At a rate of 0 the matrix is frozen, and only separately trained rows are left.
+    rates |= dict.fromkeys(model.model.embed_tokens.parameters(), embedding_rate or 1.0)
     matrices = {p for p in model.model.layers.parameters() if p.ndim == 2}
     groups: dict[tuple[float, float, str], list[nn.Parameter]] = {}
     for parameter in model.parameters():

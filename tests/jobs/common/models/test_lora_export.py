@@ -157,19 +157,25 @@ def test_several_trainings_are_one_lora_over_any_earlier_export(base, export, tm
         export(second, "unexplained", base, [other])
 
 
-def test_the_base_may_be_a_language_model_and_peft_reads_the_files(export, tmp_path):
+@pytest.mark.parametrize(("tied", "markers"), [(True, []), (True, [0, 1024]), (False, [0, 1024])], ids=str)
+def test_the_base_may_be_a_language_model_and_peft_reads_the_files(export, tmp_path, tied, markers):
     peft = pytest.importorskip("peft")
     sizes = {"hidden_size": 32, "intermediate_size": 48, "num_hidden_layers": 1, "num_attention_heads": 2}
-    llama = LlamaForCausalLM(LlamaConfig(vocab_size=1026, tie_word_embeddings=True, **sizes)).eval()
+    llama = LlamaForCausalLM(LlamaConfig(vocab_size=1026, tie_word_embeddings=tied, **sizes)).eval()
     llama.save_pretrained(name := tmp_path / "llama")
-    model, factors = tuned(
-        load_backbone(name, backbone_config(name, **SIZES), torch.randn(16, 8)), tmp_path / "tuned"
-    )
+    model = load_backbone(name, backbone_config(name, **SIZES), torch.randn(16, 8)).requires_grad_(False)
+    model.train_rows(markers)
+    for layer in (model.model.embed_tokens, model.lm_head):
+        for _, row in layer.iter_rows():
+            row.data = torch.randn(32).half().float()
+    model, factors = tuned(model, tmp_path / "tuned")
     folder = export(model, "lora", name, [factors])
     assert (folder / "joint/model.safetensors").is_file()
     torch.testing.assert_close(start(folder).state_dict(), model.state_dict(), atol=1e-4, rtol=1e-3)
-    theirs = peft.PeftModel.from_pretrained(llama, folder).merge_and_unload().model
-    torch.testing.assert_close(theirs.state_dict(), model.model.state_dict(), atol=1e-6, rtol=0)
+    theirs = peft.PeftModel.from_pretrained(llama, folder).merge_and_unload().state_dict()
+    ours = {name: weight for name, weight in model.state_dict().items() if not name.startswith("visual")}
+    torch.testing.assert_close(dict(theirs), ours, atol=1e-6, rtol=0)
+    assert not [name for name in load_file(folder / "adapter_model.safetensors") if "tokens.weight" in name]
 
 
 @pytest.mark.parametrize(
