@@ -66,6 +66,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
     source, filters = without_fetch(source), curation.filters
     read = add_correction(reader_version_fields(source, "1", "2", "3"), source, "4", PADDING_CORRECTION)
     read = add_tar_correction(add_correction(read, source, "5", BARS_CORRECTION), source, "6")
+    read = add_correction(read, source, "7", f"{MARK_CORRECTION}, and {PREVIEW_CORRECTION}")
     scorers = recipe._scores_of("thinking")
     scores = score_assets("thinking/scored", scorers, source, filters.max_bytes)
     return [
@@ -76,7 +77,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             (records_asset(recipe, "thinking"),),
             ScoreSettings(source=source, max_bytes=filters.max_bytes, max_pixels=filters.max_pixels),
             "Every triplet of instruction, reasoning and image, with the image decoded and scored.",
-            **add_correction(read, source, "7", f"{MARK_CORRECTION}, and {PREVIEW_CORRECTION}"),
+            **add_correction(read, source, "8", "instructions and reasoning keep the whitespace around them"),
         ),
         *scores,
         stage(

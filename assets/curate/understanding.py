@@ -47,6 +47,7 @@ from nextscale.jobs.ingest.sources.settings import LlavaOneVisionSource, TableSo
 _TABLE_CORRECTION = WrongResult(
     "dialogues with a sound or a bad answer are rejected, and parts with a `value` are read"
 )
+_SYSTEM_CORRECTION = "a system prompt gets the system turn of the chat template"
 _LLAVA_CORRECTION = WrongResult(
     "a dialogue is not kept without its image if that is in `images`, or is only a path in Parquet"
 )
@@ -126,7 +127,10 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             (UNIQUE_IDS, thresholds_hold(RULES, "dialogues"), DECODABLE, DOCUMENTS),
             tokens="dialogues",
             version="2",
-            latest_fixes=list_verbatim_fixes(source, checks_texts=True),  # It also trimmed the answers.
+            # Even without the checks of texts, the questions and the answers were trimmed.
+            latest_fixes=tuple(
+                f"{one}; {_SYSTEM_CORRECTION}" for one in list_verbatim_fixes(source, checks_texts=True)
+            ),
         ),
     ]
 

@@ -152,7 +152,7 @@ def score_task(examples: Sequence[Example], results: Sequence[Parts]) -> dict[st
 def score_reconstructions(generator: Generator) -> dict[str, Any]:
     """Return the accuracy of true images after the tokenizer, which is about the best that a model can do."""
     examples = shapes.make_generations(TESTS)
-    encoded = [generator.encode_parts([shapes.draw_expected(one, SIDE)]) for one in examples]
+    encoded = [[generator.encode_image(shapes.draw_expected(one, SIDE))] for one in examples]
     return share(one.check(result) for one, result in zip(examples, generator.decode(encoded), strict=True))
 
 

@@ -45,6 +45,10 @@ class ImageSegment(BaseModel):
 Segment = Annotated[TextSegment | ImageSegment, Field(discriminator="kind")]
 
 
+SYSTEM_PROMPT = "system_prompt"
+"""The metadata key that marks a visual dialogue whose first segment is a system prompt."""
+
+
 class Document(BaseModel):
     """A curated training sample: a sequence of text and image segments that later stages consume."""
 
@@ -53,6 +57,17 @@ class Document(BaseModel):
     family: Family
     segments: tuple[Segment, ...]
     metadata: dict[str, Any] = {}
+
+    @property
+    def has_system_prompt(self) -> bool:
+        """Whether the first segment is the system prompt of a dialogue.
+
+        The turns of a text dialogue alternate, so two leading texts without a loss show it. A question with
+        images may have several texts, so such a dialogue says so in its metadata.
+        """
+        if SPECS[self.family].images == 0:
+            return [one.loss for one in self.segments[:2]] == [False, False]
+        return SYSTEM_PROMPT in self.metadata
 
     @property
     def origins(self) -> tuple[int, ...]:

@@ -22,8 +22,11 @@ from PIL import Image
 from nextscale.infra.config.inference import Inference
 from nextscale.infra.errors import UserError
 from nextscale.infra.notices import Notice, warn
+from nextscale.infra.outputs.document import TextSegment
 from nextscale.jobs.common.fingerprints.baseline import dump_compactly
-from nextscale.jobs.common.formats.sequences import LINE_BREAK
+from nextscale.jobs.common.formats.schemas import SegmentTokens
+from nextscale.jobs.common.formats.sequences import lay_out_prompt
+from nextscale.jobs.common.formats.thoughts import EMPTY_THOUGHTS, decode_answer
 from nextscale.jobs.common.media.images import fit_to
 from nextscale.jobs.common.media.tensors import to_images, to_tensor
 from nextscale.jobs.common.models.load import (
@@ -48,6 +51,7 @@ from nextscale.jobs.generate.device import (
     memory_advice,
     tokenizer_dtype,
 )
+from nextscale.jobs.generate.inputs import normalise_prompts
 from nextscale.jobs.generate.out_of_memory import (
     SmallerBatches,
     generate_within_memory,
@@ -57,8 +61,8 @@ from nextscale.jobs.generate.out_of_memory import (
 from nextscale.jobs.generate.output_files import (
     Generation,
     Mode,
+    SystemPrompt,
     Written,
-    _SystemPrompt,
     images,
     with_pictures,
 )
@@ -398,53 +402,52 @@ class Generator:
         Raises:
             UserError: the prompt has more `<image>` placeholders than there are images.
         """
-        return self.read([with_pictures(ask.prompt, ask.images)], ask.mode)
+        (prompt,) = normalise_prompts(ask.prompt, ask.mode)
+        return self.read([with_pictures(prompt, ask.images)], ask.mode)
 
-    def read(self, turns: Sequence[Written], mode: Mode) -> tuple[Part, ...]:
-        """Encode a dialogue as the transformer's context, using the chat template if the model has one.
+    def read(
+        self, turns: Sequence[Written], mode: Mode, answer_start: Written = (), reasons: bool = False
+    ) -> tuple[Part, ...]:
+        """Encode a dialogue as the transformer's context, in the layout that it has in training.
 
-        The turns alternate between the user and the assistant. The first and the last are the user's.
+        Args:
+            turns: alternating turns of the user and the assistant. The first and the last are the user's.
+                Without turns, the model continues a document that begins with `answer_start`.
+            answer_start: the texts and images with which the answer has already begun.
+            reasons: whether the model may start a text with its own `<think>` block.
         """
-        markers = self._markers
-        parts: list[Part] = [TextPart(markers.begin, loss=False)] if markers else []
-        first_space = markers.question_space if markers else ""
-        if markers and (system := markers.system) and turns[0] and isinstance(turns[0][0], _SystemPrompt):
-            prompt = self.text.encode(system.space + turns[0][0])
-            parts = [TextPart((*system.begin, *prompt, *system.question), loss=False)]
-            turns, first_space = [turns[0][1:], *turns[1:]], system.question_space
+        config = self.transformer.config
+        segments: list[TextSegment | SegmentTokens] = []
         for number, turn in enumerate(turns):
-            space = (markers.answer_space if number % 2 else markers.question_space) if markers else ""
-            space = space if number else first_space
-            for part in turn:
-                if isinstance(part, str):
-                    parts.append(TextPart(self.text.encode(space + part), loss=False))
-                else:
-                    parts.append(self._encode_image(part))
-                space = ""
-            text_follows = number + 1 < len(turns) or mode in ("text", "think")
-            if markers:
-                ids = (*markers.end, *markers.go_on) if number % 2 else markers.answer
-                parts.append(TextPart(ids, loss=False))
-            elif text_follows and parts and isinstance(parts[-1], TextPart):
-                parts.append(TextPart(self.text.encode(LINE_BREAK), loss=False))
-        return tuple(parts)
+            # In chat format, even an empty turn has its markers.
+            for part in turn or [""] * bool(self._markers):
+                segments.append(self._to_segment(part, loss=number % 2 == 1))
+        segments += [self._to_segment(part, loss=True) for part in answer_start]
+        answer: TextSegment | SegmentTokens = SegmentTokens("image", True)
+        if mode in ("text", "think") or (reasons and mode == "interleaved"):
+            answer = TextSegment(text=EMPTY_THOUGHTS if reasons else "a")
+        has_system_prompt = any(isinstance(part, SystemPrompt) for turn in turns[:1] for part in turn[:1])
+        prompt = lay_out_prompt(
+            segments, answer, self.text, has_system_prompt, config.read_again, config.dialogue
+        )
+        schedules = {schedule.name: schedule for schedule in self.schedules}
+        return tuple(
+            ImagePart(schedules[one.schedule], one.inputs, one.targets, one.loss)
+            if one.kind == "image"
+            else TextPart(one.ids.tolist(), loss=False)
+            for one in prompt
+        )
 
-    def encode_parts(self, parts: Written) -> tuple[Part, ...]:
-        """Encode texts and images as the beginning of an answer, without chat markers.
-
-        The images get the layout of generated images, because the images of an answer have it in training.
-        """
-        encoded: list[Part] = []
-        for part in parts:
-            if isinstance(part, str):
-                encoded.append(TextPart(self.text.encode(part), loss=False))
-            else:
-                image = self._encode_image(part)
-                encoded += [replace(image, loss=True), *[image] * self.transformer.config.read_again]
-        return tuple(encoded)
+    def _to_segment(self, part: str | Image.Image, loss: bool) -> TextSegment | SegmentTokens:
+        if isinstance(part, str):
+            return TextSegment(text=part, loss=loss)
+        image = self.encode_image(part)
+        return SegmentTokens(
+            "image", loss, schedule=image.schedule.name, targets=image.targets, inputs=image.inputs
+        )
 
     @explain_not_finite()
-    def _encode_image(self, image: Image.Image) -> ImagePart:
+    def encode_image(self, image: Image.Image) -> ImagePart:
         """Encode an input image to codes, using the level's schedule with the nearest aspect ratio."""
         schedule = nearest(self.schedules, *image.size)
         pixels_BCHW = to_tensor([fit_to(image, schedule)])
@@ -488,7 +491,7 @@ class Generator:
         If the ids start an answer, a leading space that belongs to the chat template is removed.
         """
         space = self._markers.answer_space if self._markers and starts_answer else ""
-        return self.text.decode(list(map(int, ids))).removeprefix(space)
+        return decode_answer(list(map(int, ids)), self.text).removeprefix(space)
 
     @explain_not_finite()
     def pictures(self, codes: Sequence[npt.NDArray[Any] | torch.Tensor], scales: int) -> list[Image.Image]:

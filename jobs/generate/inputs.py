@@ -15,7 +15,7 @@ from nextscale.infra.notices import Notice, warn
 from nextscale.jobs.common.media.images import DecodeError, decode_rgba, to_upright_rgba
 from nextscale.jobs.curate.captions import normalise
 from nextscale.jobs.generate.options import MAX_IMAGE_BYTES
-from nextscale.jobs.generate.output_files import is_sheet
+from nextscale.jobs.generate.output_files import Mode, is_sheet
 
 
 @runtime_checkable
@@ -32,8 +32,10 @@ _GREY_TOLERANCE = 16
 """The largest difference between the channels of a pixel, out of 255, at which it still counts as grey."""
 
 
-def normalise_prompts(prompts: str | Iterable[str]) -> list[str]:
-    """Return one prompt or several as a list, with each normalised like the training captions.
+def normalise_prompts(prompts: str | Iterable[str], mode: Mode = "picture") -> list[str]:
+    """Return one prompt or several as a list, in the form that curation gives such a text.
+
+    A prompt for an image alone is normalised like the training captions. Any other prompt stays as it is.
 
     Raises:
         UserError: a prompt is not a string.
@@ -45,7 +47,9 @@ def normalise_prompts(prompts: str | Iterable[str]) -> list[str]:
                 f"expected text, got {type(prompt).__name__}", "prompt", "Give a string or a list"
             )
     # Command-line bytes in another encoding arrive as lone surrogates, which no tokenizer accepts.
-    encodable = (prompt.encode("utf-8", "replace").decode() for prompt in found)
+    encodable = [prompt.encode("utf-8", "replace").decode() for prompt in found]
+    if mode != "picture":
+        return encodable
     return ["\n".join(map(normalise, prompt.splitlines())).strip() for prompt in encodable]
 
 

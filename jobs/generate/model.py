@@ -16,13 +16,14 @@ from PIL import Image
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.notices import Notice, warn
+from nextscale.jobs.common.formats.placeholders import IMAGE_MARK
 from nextscale.jobs.common.models.load import model_hash
 from nextscale.jobs.generate import cautions, output_files
 from nextscale.jobs.generate.generator import Ask, Generator, _TotalProgress, refined_by, sample_seeds
 from nextscale.jobs.generate.image_folder import OutputFolder
 from nextscale.jobs.generate.inputs import ImageInput, normalise_prompts, read_images, read_mask
 from nextscale.jobs.generate.options import Options, checked
-from nextscale.jobs.generate.output_files import IMAGE_MARK, Generation, Mode, Written, with_pictures
+from nextscale.jobs.generate.output_files import Generation, Mode, Written, with_pictures
 from nextscale.jobs.generate.serve.settings import Trained
 from nextscale.jobs.generate.task import Task
 from nextscale.jobs.tokenize.tokenizer.settings import Level
@@ -138,7 +139,7 @@ class Model:
         """
         options, prompts, inputs = (
             checked(options, mode == "text"),
-            normalise_prompts(prompt),
+            normalise_prompts(prompt, mode),
             read_images(images),
         )
         mask, count = _mask_of(mask, inputs), options.get("n") or 1
@@ -174,7 +175,8 @@ class Model:
             UserError: the folder has files that would be overwritten, or was started with other prompts,
                 options or weights.
         """
-        options, texts, inputs = checked(options), normalise_prompts(prompts), read_images(images)
+        mode: Mode = "think" if think else "picture"
+        options, texts, inputs = checked(options), normalise_prompts(prompts, mode), read_images(images)
         if options.get("show_scales"):
             raise UserError("a folder has one image for each sample", "show_scales", "Leave it out")
         if not texts:
@@ -183,9 +185,7 @@ class Model:
         self._warn(texts, inputs, "picture", mask is not None, options)
 
         def task_of(text: str) -> Task:
-            return self.prepare(
-                [with_pictures(text, inputs)], "think" if think else "picture", mask, **options
-            )
+            return self.prepare([with_pictures(text, inputs)], mode, mask, **options)
 
         made_by = task_of(texts[0]).made_by
         settings = {"n": count, "seed": seed, **made_by}
@@ -206,6 +206,8 @@ class Model:
         turns: Sequence[Written],
         mode: Mode = "picture",
         mask: Image.Image | None = None,
+        *,
+        reasons: bool = False,
         **options: Unpack[Options],
     ) -> Task:
         """Encode a dialogue and its options as a `Task`, for callers that do their own batching or streaming.
@@ -216,13 +218,15 @@ class Model:
             turns: alternating user and assistant turns, which consist of strings and RGB or RGBA images. The
                 first and the last turn are the user's.
             mask: an inpainting mask for the last image, in that image's size and in mode `1`.
+            reasons: whether the model may start a text with its own `<think>` block. Otherwise the prompt
+                ends with the empty block of a chat template that has one, as Qwen3's does.
         """
         if mode not in get_args(Mode):
             raise UserError(f"no mode {mode!r}", "mode", f"Modes: {', '.join(get_args(Mode))}")
         options = checked(options, mode == "text")
         generator = self._refining_generator if options.get("refine") else self._generator
         generator = replace(generator, schedules=self._level(options).schedules())
-        task = Task(generator, self.trained.sampling, turns, mode, mask, options)
+        task = Task(generator, self.trained.sampling, turns, mode, mask, options, reasons)
         task.made_by |= self._hashes | (self._refined_by if options.get("refine") else {})
         return task
 

@@ -16,6 +16,7 @@ from PIL import Image
 from PIL.PngImagePlugin import PngInfo
 
 from nextscale.infra.errors import UserError
+from nextscale.jobs.common.formats.placeholders import IMAGE_MARK, join_parts, split_at_placeholders
 from nextscale.jobs.common.media.encoding import encode_image
 
 Written = Sequence[str | Image.Image]
@@ -28,14 +29,11 @@ Mode = Literal["picture", "text", "think", "interleaved"]
 and images until the model ends the document.
 """
 
-IMAGE_MARK = "<image>"
-"""The placeholder that marks the position of an input image in a prompt."""
-
 PNG_KEY = "nextscale"
 """The key of the PNG text chunk that stores a generated image's provenance as JSON."""
 
 
-class _SystemPrompt(str):
+class SystemPrompt(str):
     """A string that is marked as the system prompt, at the start of a dialogue's first turn.
 
     The chat template writes it as a separate system turn.
@@ -61,15 +59,11 @@ def with_pictures(prompt: str, pictures: Sequence[Image.Image]) -> Written:
     Raises:
         UserError: the prompt has more placeholders than there are images.
     """
-    first, *pieces = (piece.strip() for piece in prompt.split(IMAGE_MARK))
-    unmarked = len(pictures) - len(pieces)
-    if unmarked < 0:
-        what = f"more {IMAGE_MARK} placeholders ({len(pieces)}) than images ({len(pictures)})"
+    marks = prompt.count(IMAGE_MARK)
+    if (unmarked := len(pictures) - marks) < 0:
+        what = f"more {IMAGE_MARK} placeholders ({marks}) than images ({len(pictures)})"
         raise UserError(what, "generate", "Give one image for each placeholder")
-    parts: list[str | Image.Image] = [*pictures[:unmarked], first]
-    for picture, piece in zip(pictures[unmarked:], pieces, strict=True):
-        parts += [picture, piece]
-    return [part for part in parts if part != ""]
+    return join_parts([*pictures[:unmarked], *split_at_placeholders(prompt, iter(pictures[unmarked:]))])
 
 
 def texts(written: Written) -> list[str]:

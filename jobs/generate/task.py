@@ -45,6 +45,7 @@ class Task:
         mode: Mode,
         mask: Image.Image | None,
         options: Options,
+        reasons: bool = False,
     ) -> None:
         given = [image for turn in turns for image in images(turn)]
         aspect = options.get("aspect")
@@ -80,7 +81,8 @@ class Task:
         # An edit instruction is not a caption: "Remove the red circle." names what the image must not show.
         self._caption = "" if any(map(images, turns)) or mode == "interleaved" else prompt
         limits = options.get("max_text") or Ask.max_text, options.get("max_images") or Ask.max_images
-        self._request = self.generator.request(self.generator.read(turns, mode), 0, mode, *limits)
+        context = self.generator.read(turns, mode, reasons=reasons)
+        self._request = self.generator.request(context, 0, mode, *limits)
         if negative := normalise_prompts(options.get("negative_prompt") or "")[0]:
             self._set_negative_prompt(negative, [image for turn in turns for image in images(turn)])
         if mask is not None:

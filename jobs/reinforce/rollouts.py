@@ -23,11 +23,11 @@ from torch import Tensor
 from nextscale.infra.errors import UserError
 from nextscale.infra.outputs.document import parse_id
 from nextscale.infra.outputs.manifest import Output
+from nextscale.jobs.common.formats.placeholders import IMAGE_MARK
 from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.common.training.loop import Task
 from nextscale.jobs.common.training.process_group import World
 from nextscale.jobs.generate.generator import Ask, Generator
-from nextscale.jobs.generate.output_files import IMAGE_MARK
 from nextscale.jobs.reinforce.actors import Actors, Published, SharedBatches, publish
 from nextscale.jobs.reinforce.groups import (
     Drawn,

@@ -103,7 +103,7 @@ def generate(
     options |= Options(show_scales=show_scales, refine=refine, max_text=max_text, max_images=max_images)
     options |= Options(prompt_kind=prompt_kind) | cast(Options, sampling)
     replaces = out is not None
-    texts, out = read_prompts(prompts or [], prompt_file, needed=not images), _output(out, mode)
+    texts, out = read_prompts(prompts or [], prompt_file, needed=not images, mode=mode), _output(out, mode)
     is_folder = mode in _ONE_IMAGE and _is_folder(out)
     try:
         with _options_as_flags(), _save_warning_images(None if mode is Mode.text else out):
@@ -225,15 +225,18 @@ def _options_as_flags() -> Iterator[None]:
         raise UserError(error.what, flag.get(error.where, error.where), fix) from error
 
 
-def read_prompts(prompts: list[str], file: Path | None, *, needed: bool) -> list[str]:
-    """Return the given prompts followed by the prompts in `file`, normalised like the training captions.
+def read_prompts(
+    prompts: list[str], file: Path | None, *, needed: bool, mode: Mode = Mode.picture
+) -> list[str]:
+    """Return the given prompts followed by the prompts in `file`, as the model gets them in this mode.
 
     Raises:
         UserError: a prompt is needed but there is none, or the file cannot be read.
     """
     from nextscale.jobs.generate.inputs import normalise_prompts
 
-    texts = [text for text in normalise_prompts([*prompts, *(_read_file(file) if file else ())]) if text]
+    given = [*prompts, *(_read_file(file) if file else ())]
+    texts = [text for text in normalise_prompts(given, mode.value) if text.strip()]
     if not texts and needed:
         raise UserError("no prompt given", "generate", 'For example: nextscale generate "a red circle"')
     return texts or [""]

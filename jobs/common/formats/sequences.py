@@ -1,4 +1,4 @@
-"""Convert tokenized documents to the sequences that the transformer reads, in plain or dialogue form.
+"""Lay out documents and prompts as the sequences that the transformer reads, in plain or dialogue form.
 
     <user> What is this? <assistant> A red circle. <end> <user> And how many? <assistant> One. <end>
 
@@ -7,9 +7,12 @@ questions. If every segment of a document has a loss, its leading text becomes t
 image, or a whole story) becomes the answer. A text-only document with a loss on every segment stays plain. In
 plain documents, questions and answers are on separate lines.
 
-The turns of a text dialogue alternate. So if it starts with two turns without a loss, the first is its system
-prompt. If the tokenizer has no system markers, the system prompt becomes the first line of the first
-question.
+A system prompt is the first line of a plain document. So if a document starts with a text, a line break and a
+further segment, all without a loss, that text is its system prompt. If the tokenizer has no system markers,
+the system prompt stays the first line of the first question.
+
+Extraction calls `tokenize_segments`, and packing calls `as_dialogue`. A prompt has no layout of its own:
+`lay_out_prompt` passes it through the same two steps, as a document that is cut off before its last answer.
 """
 
 from __future__ import annotations
@@ -21,8 +24,9 @@ from operator import or_
 
 import numpy as np
 
-from nextscale.infra.families import TEXT_ONLY
+from nextscale.infra.outputs.document import TextSegment
 from nextscale.jobs.common.formats.schemas import DocumentTokens, SegmentTokens
+from nextscale.jobs.common.formats.thoughts import encode_answer
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.text import Markers, TextTokenizer
 from nextscale.model.transformer.sequence.layout import ImagePart, Part, TextPart
@@ -30,6 +34,54 @@ from nextscale.model.transformer.sequence.layout import ImagePart, Part, TextPar
 LINE_BREAK = "\n"
 
 Segments = Sequence[SegmentTokens]
+
+
+def tokenize_segments(
+    segments: Sequence[TextSegment | SegmentTokens],
+    text: TextTokenizer,
+    has_system_prompt: bool,
+    read_again: bool,
+) -> tuple[SegmentTokens, ...]:
+    """Return the tokens of a document in plain form, given its texts and its encoded images.
+
+    Args:
+        has_system_prompt: whether the first segment is a system prompt.
+        read_again: whether a predicted image is repeated as an input if the document continues after it.
+    """
+    found: list[SegmentTokens] = []
+    for number, (segment, after) in enumerate(pairwise([*segments, None])):
+        if isinstance(segment, TextSegment):
+            ids = encode_answer(segment.text, text) if segment.loss else text.encode(segment.text)
+            found.append(_text(ids, segment.loss))
+            ends_turn = isinstance(after, TextSegment) and after.loss != segment.loss
+            if ends_turn or (has_system_prompt and not number):
+                found.append(_text(text.encode(LINE_BREAK)))
+        elif segment:
+            found.append(segment)
+            if read_again and segment.loss and after is not None:
+                found.append(replace(segment, loss=False))
+    return tuple(found)
+
+
+def lay_out_prompt(
+    segments: Sequence[TextSegment | SegmentTokens],
+    answer: TextSegment | SegmentTokens,
+    text: TextTokenizer,
+    has_system_prompt: bool,
+    read_again: bool,
+    dialogue: bool,
+) -> tuple[SegmentTokens, ...]:
+    """Return the tokens that precede an answer in training, which are the prompt for generating it.
+
+    Args:
+        segments: the document up to the answer. Earlier answers have a loss, and questions have none.
+        answer: a stand-in for the start of the answer. Only its kind, and any `<think>` block, matter.
+        dialogue: whether the model was trained in chat format.
+    """
+    found = tokenize_segments([*segments, answer], text, has_system_prompt, read_again)
+    if dialogue and text.markers and not _is_plain_text(found):
+        found = _mark_turns(found, text.markers, text)
+    return found[:-1]
 
 
 def to_parts(
@@ -59,15 +111,28 @@ def as_dialogue(document: DocumentTokens, text: TextTokenizer) -> DocumentTokens
     """
     if text.markers is None:
         raise ValueError("the text tokenizer has no chat markers for dialogues")
-    if all(segment.kind == "text" and segment.loss for segment in document.segments):
+    if _is_plain_text(document.segments):
         return document
-    # With some tokenizers this is empty, like the `ids` of an image segment.
+    segments = _mark_turns(document.segments, text.markers, text)
+    # The end token is appended to every document anyway.
+    if _answers(document.segments)[-1] and text.markers.end != (text.end_id,):
+        segments += (_text(text.markers.end, loss=True),)
+    return replace(document, segments=segments)
+
+
+def _is_plain_text(segments: Segments) -> bool:
+    return all(segment.kind == "text" and segment.loss for segment in segments)
+
+
+def _mark_turns(segments: Segments, markers: Markers, text: TextTokenizer) -> tuple[SegmentTokens, ...]:
+    """Replace the line breaks of a plain document by chat markers. The last answer is left open."""
     line_break = text.encode(LINE_BREAK)
-    turns = [one for one in document.segments if one.kind == "image" or one.ids.tolist() != line_break]
-    has_prompt = document.family in TEXT_ONLY and [one.loss for one in turns[:2]] == [False, False]
-    prompt = turns.pop(0) if has_prompt else None
-    opening, space = _build_opening(prompt, text.markers, text)
-    return replace(document, segments=(*opening, *_add_markers(turns, text.markers, text, space)))
+    # With some tokenizers the line break is empty, like the `ids` of an image segment.
+    is_break = [one.kind == "text" and one.ids.tolist() == line_break for one in segments]
+    has_prompt = is_break[:3] == [False, True, False] and not any(one.loss for one in segments[:3])
+    turns = [one for one, is_dropped in zip(segments, is_break, strict=True) if not is_dropped]
+    opening, space = _build_opening(turns.pop(0) if has_prompt else None, markers, text)
+    return (*opening, *_add_markers(turns, markers, text, space))
 
 
 def _build_opening(
@@ -101,8 +166,6 @@ def _add_markers(
             space = markers.question_space
         yield replace(_prepend_space(space, segment, text), loss=segment.loss and is_answer)
         was_answer, space = is_answer, ""
-    if was_answer and markers.end != (text.end_id,):  # The end token is appended to every document anyway.
-        yield _text(markers.end, loss=True)
 
 
 def _open_answer(answer: SegmentTokens, markers: Markers, text: TextTokenizer) -> tuple[Sequence[int], str]:

@@ -17,9 +17,9 @@ Row = Mapping[str, Any]
 def triplet_id(row: Row) -> int:
     """Compute a triplet's sample id from its instruction, its reasoning and its image's checksum.
 
-    If there is no image, the record's name replaces the checksum.
+    If there is no image, the record's name replaces the checksum. Whitespace around a text does not count.
     """
-    parts = (row["instruction"], row["reasoning"], row.get("sha256") or row["source"])
+    parts = (row["instruction"].strip(), row["reasoning"].strip(), row.get("sha256") or row["source"])
     return sample_id(FAMILY, [part.encode() for part in parts])
 
 

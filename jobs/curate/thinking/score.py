@@ -59,14 +59,18 @@ def measures(settings: ScoreSettings, earlier: Sequence[str] = ()) -> Measures[R
         metadata = json.loads(record.metadata or "{}")
         reasoning = metadata.pop(_reasoning_key(settings.source, shard.part), None)
         found = of_pictures.row(record, shard) | {
-            "instruction": (record.caption or "").strip(),
-            "reasoning": reasoning.strip() if isinstance(reasoning, str) else "",
+            "instruction": _keep_unless_blank(record.caption),
+            "reasoning": _keep_unless_blank(reasoning),
             "metadata": canonical(metadata),
         }
         found["reason"] = found["reason"] or record.caption_problem
         return found | {"sample_id": triplet_id(found)}
 
     return replace(of_pictures, row=row, schema=SCHEMA)
+
+
+def _keep_unless_blank(text: object) -> str:
+    return text if isinstance(text, str) and text.strip() else ""
 
 
 def _reasoning_key(source: Source, part: str) -> str:

@@ -32,12 +32,14 @@ class UnderstandingBehaviour(Behaviour):
         return dialogue_documents(batch, source, ANY_SIZE)
 
     def build_export_row(self, document: Document, images: Sequence[Row]) -> Row:
-        """Split a dialogue into messages. Each supervised text is an answer, and the rest is the user's."""
+        """Split a dialogue into messages. Each supervised text is an answer."""
         messages: list[Row] = []
         question: list[Row] = []
-        for segment in document.segments:
+        for number, segment in enumerate(document.segments):
             if not isinstance(segment, TextSegment):
                 question.append({"type": "image"})
+            elif document.has_system_prompt and not number:
+                messages.append({"role": "system", "content": [{"type": "text", "text": segment.text}]})
             elif not segment.loss:
                 question.append({"type": "text", "text": segment.text})
             else:

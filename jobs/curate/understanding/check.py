@@ -23,7 +23,7 @@ from nextscale.jobs.curate.texts.findings import FIELDS, Findings
 from nextscale.jobs.curate.understanding import FAMILY
 from nextscale.jobs.curate.understanding.settings import CheckDialoguesSettings
 from nextscale.jobs.ingest.sources import IMAGE_MARK, DialogueRecord
-from nextscale.jobs.ingest.sources.mapped.turns import validate_turns
+from nextscale.jobs.ingest.sources.mapped.turns import merge_system_prompt, validate_turns
 from nextscale.jobs.ingest.sources.read import read_dialogues
 from nextscale.jobs.ingest.sources.shards import Shard
 
@@ -78,13 +78,14 @@ def _row(record: DialogueRecord, shard: Shard, max_pixels: int, check_texts: boo
         return row | {"reason": reason, "detail": detail}
     check_turns(record, findings := Findings(check_texts))
     row |= {name: value for name, value in findings.as_row().items() if name != "status"}
+    turns = merge_system_prompt(record.turns)
     return row | {
         PIXEL_HASH.name: "".join(one.pop(PIXEL_HASH.name) for one in row["pictures"]) or None,
         EMBEDDED_IMAGES.name: name_embedded(record.source, row["pictures"]) or None,
-        "turns": len(record.turns),
-        "characters": sum(len(turn.text) for turn in record.turns),
+        "turns": len(turns),
+        "characters": sum(len(turn.text) for turn in turns),
         "bytes": sum(map(len, record.images)),
-        "opening": record.turns[0].text.replace(IMAGE_MARK, "").strip()[:_OPENING_CHARACTERS],
+        "opening": turns[0].text.replace(IMAGE_MARK, "").strip()[:_OPENING_CHARACTERS],
     }
 
 
@@ -105,7 +106,9 @@ def record_id(record: DialogueRecord) -> int:
     """Compute a dialogue's sample id from its turns and images, or from its name if it has no turns."""
     if not record.turns:
         return sample_id(FAMILY, [b"", record.source.encode()])
-    turns = [f"{turn.role}: {turn.text}".encode("utf-8", "replace") for turn in record.turns]
+    turns = [
+        f"{turn.role}: {turn.text}".encode("utf-8", "replace") for turn in merge_system_prompt(record.turns)
+    ]
     return sample_id(FAMILY, [*turns, *record.images])
 
 

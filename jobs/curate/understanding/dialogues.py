@@ -12,11 +12,12 @@ import pyarrow as pa
 
 from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.outputs.catalogue import count_rows
-from nextscale.infra.outputs.document import Document, ImageSegment, Segment, TextSegment
+from nextscale.infra.outputs.document import SYSTEM_PROMPT, Document, ImageSegment, Segment, TextSegment
 from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.outputs.splits import split_metadata
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.formats.curated_tars import Media
+from nextscale.jobs.common.formats.placeholders import join_parts, split_at_placeholders
 from nextscale.jobs.curate.catalogue import (
     kept_rows,
     list_changed,
@@ -89,21 +90,22 @@ def dialogue_documents(
             family=FAMILY,
             segments=tuple(_segments(check_turns(record, Findings(check_texts)), pictures)),
             metadata={"source": record.source, "subset": row["subset"], "task": "dialogue"}
+            | ({SYSTEM_PROMPT: True} if record.turns[0].role == "system" else {})
             | split_metadata(record.split),
         )
         yield document, dict(zip((one.member for one in pictures), record.images, strict=True))
 
 
 def _segments(record: DialogueRecord, pictures: list[ImageSegment]) -> Iterator[Segment]:
-    """Yield a dialogue's segments, with an image at each `<image>` placeholder, or all images first."""
+    """Yield a dialogue's segments, with an image at each `<image>` placeholder.
+
+    Without placeholders, all images start the first question.
+    """
     left = iter(pictures)
-    if not any(IMAGE_MARK in turn.text for turn in record.turns):
-        yield from left
+    has_marks = any(IMAGE_MARK in turn.text for turn in record.turns)
     for turn in record.turns:
-        for number, piece in enumerate(turn.text.split(IMAGE_MARK)):
-            if number:
-                yield next(left)
-            if turn.role == "assistant":
-                yield TextSegment(text=piece, loss=True)
-            elif text := piece.strip():
-                yield TextSegment(text=text, loss=False)
+        if turn.role != "user":
+            yield TextSegment(text=turn.text, loss=turn.role == "assistant")
+            continue
+        for part in join_parts(split_at_placeholders(turn.text, left) if has_marks else [*left, turn.text]):
+            yield TextSegment(text=part, loss=False) if isinstance(part, str) else part

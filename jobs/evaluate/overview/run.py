@@ -35,7 +35,7 @@ from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.evaluate.tasks.settings import TASKS
 from nextscale.jobs.generate.device import job_device
 from nextscale.jobs.generate.generator import Generator, sample_seeds
-from nextscale.jobs.generate.output_files import Mode, Written
+from nextscale.jobs.generate.output_files import Mode, SystemPrompt, Written
 from nextscale.jobs.sample_data.scenes.checks import split_at_count
 from nextscale.model.scales import nearest
 
@@ -104,13 +104,15 @@ def _generate_result(
     # If a whole document is predicted, as a clip is, the model's answer has begun with the first image.
     first_image = next((n for n, one in enumerate(prompt) if not isinstance(one, str)), start)
     asked = first_image if all(one.loss for one in segments) else start
-    context = (*generator.read([prompt[:asked]], mode), *generator.encode_parts(prompt[asked:]))
+    if record[0].has_system_prompt:
+        prompt[0] = SystemPrompt(prompt[0])
+    context = generator.read([prompt[:asked]], mode, prompt[asked:])
     if not prompt and isinstance(
         last, str
     ):  # A plain text has no question, so the model continues its start.
         words, at_count = last.split(" "), split_at_count(last)
         cut = len(at_count[0].split(" ")) if at_count else min(_PROMPT_WORDS, max(1, len(words) // 2))
         prompt, target = [" ".join(words[:cut])], [" ".join(words[cut:])]
-        context = generator.encode_parts(prompt)
+        context = generator.read([], mode, prompt)
     request = generator.request(context, seed, mode, _MAX_TOKENS.get(mode, 0), 1)
     return prompt, target, generator.complete([request], sampling, "")[0]

@@ -24,8 +24,8 @@ def solve_examples(generator: Generator, examples: Sequence[Example], sampling: 
     for start in range(0, len(examples), size):
         requests = []
         for seed, example in enumerate(examples[start : start + size], start):
-            question = generator.read([example.question], example.mode) if example.question else ()
-            context = (*question, *generator.encode_parts(example.answer_start))
+            turns = [example.question] if example.question else []
+            context = generator.read(turns, example.mode, example.answer_start)
             requests.append(generator.request(context, seed, example.mode, example.max_text, _STORY_IMAGES))
         results += generator.complete(
             requests, sampling, "", at_once=generator.choose_batch(sampling, requests)

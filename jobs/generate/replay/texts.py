@@ -28,6 +28,7 @@ from nextscale.infra.outputs.manifest import Manifest, Output, Receipt, read_tab
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.charts.sheets import text_sheet
 from nextscale.jobs.common.encoders.memory import worker_bytes
+from nextscale.jobs.common.formats.sequences import lay_out_prompt
 from nextscale.jobs.common.formats.tar_writer import publish_documents
 from nextscale.jobs.common.models.load import load_language_model, load_text
 from nextscale.jobs.common.runtime.units import Unit, run_units
@@ -141,12 +142,16 @@ class _Writer:
             names, "question", [markers.begin] * len(names), min(tokens, _QUESTION_TOKENS)
         )
         questions = [question.strip() for question in written]
-        contexts = [
-            (*markers.begin, *self._text.encode(markers.question_space + question), *markers.answer)
-            for question in questions
-        ]
+        contexts = [self._build_prompt(question) for question in questions]
         answers = [answer.strip() for answer in self._continue(names, "answer", contexts, tokens)]
         return list(zip(questions, answers, strict=True))
+
+    def _build_prompt(self, question: str) -> list[int]:
+        asked, answer = [TextSegment(text=question, loss=False)], TextSegment(text="a")
+        prompt = lay_out_prompt(
+            asked, answer, self._text, has_system_prompt=False, read_again=False, dialogue=True
+        )
+        return [id_ for segment in prompt for id_ in segment.ids.tolist()]
 
     def _continue(
         self, names: Sequence[str], purpose: str, contexts: Sequence[Sequence[int]], tokens: int

@@ -8,19 +8,20 @@ from __future__ import annotations
 
 import base64
 import secrets
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from functools import cached_property
-from typing import Annotated, Any, ClassVar, Literal
+from typing import Annotated, Any, ClassVar, Literal, Self
 
 from fastapi import UploadFile
 from PIL import Image, ImageOps
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field, create_model, model_validator
 
 from nextscale.infra.errors import UserError
+from nextscale.jobs.common.formats.placeholders import IMAGE_MARK
 from nextscale.jobs.common.media.images import DecodeError, decode, decode_rgba
 from nextscale.jobs.generate.inputs import normalise_prompts
 from nextscale.jobs.generate.options import PromptKind
-from nextscale.jobs.generate.output_files import IMAGE_MARK, Mode, Written, with_pictures
+from nextscale.jobs.generate.output_files import Mode, Written, with_pictures
 from nextscale.jobs.generate.serve.conversation import DecodedMessage, verbatim
 from nextscale.jobs.generate.serve.foreign_parameters import (
     CHAT_PARAMETER_RULES,
@@ -49,8 +50,8 @@ _REFUSED_WITHOUT_IMAGES = ("guidance", "image_guidance", "final_temperature", "s
 """The image sampling options that a text-only chat refuses. It ignores the other image options."""
 
 
-def _normalise_prompt(text: str) -> str:
-    (prompt,) = normalise_prompts(text)
+def _normalise_prompt(text: str, mode: Mode = "picture") -> str:
+    (prompt,) = normalise_prompts(text, mode)
     return prompt
 
 
@@ -133,13 +134,18 @@ class Drawing(Body):
 
     _foreign = IMAGE_PARAMETER_RULES
 
-    prompt: Prompt
+    prompt: str = Field(max_length=MAX_CHARACTERS)
     response_format: Literal["b64_json", "url"] = "b64_json"
     output_format: Literal["png", "jpeg", "webp"] = "png"
     output_compression: int | None = Field(default=None, ge=0, le=100)
     """The quality of a JPEG or WebP file. Despite the name, a higher value means less compression."""
     partial_images: int = Field(default=0, ge=0, le=64)
     think: bool = False
+
+    @model_validator(mode="after")
+    def _normalise(self) -> Self:
+        self.prompt = _normalise_prompt(self.prompt, "think" if self.think else "picture")
+        return self
 
     def adjustments(self) -> list[str]:
         """Return a note for each ignored parameter, including `partial_images` without `stream`.
@@ -264,6 +270,8 @@ class Chat(Body):
     response_format: dict[Literal["type"], Literal["text"]] = {}
     verbatim: bool = False
     """Whether the model gets the messages unchanged, instead of rearranged into its training format."""
+    reasoning_effort: str = Field(default="none", max_length=100)
+    """Any value but `none` lets a model that has tokens for a `<think>` block reason before it answers."""
 
     def adjustments(self) -> list[str]:
         """Return a note for each ignored parameter, including image options in a text-only chat.
@@ -306,16 +314,23 @@ class Chat(Body):
             raise UserError(f"exceed {MAX_CHARACTERS:,} characters", "messages", "Remove the oldest")
         pictures = iter(_decode([part.data() for part in parts if isinstance(part, ImageContent)]))
 
-        def read(part: TextContent | ImageContent) -> str | Image.Image:
-            return _normalise_prompt(part.text) if isinstance(part, TextContent) else next(pictures)
+        def read(message: Message) -> Iterator[str | Image.Image]:
+            # Only a request for an image is a caption. Earlier answers and system prompts never are.
+            mode = self._mode if message.role == "user" else "text"
+            for part in message.parts():
+                yield _normalise_prompt(part.text, mode) if isinstance(part, TextContent) else next(pictures)
 
-        return [DecodedMessage(message.role, list(map(read, message.parts()))) for message in self.messages]
+        return [DecodedMessage(message.role, list(read(message))) for message in self.messages]
+
+    @property
+    def _mode(self) -> Mode:
+        if "image" not in self.modalities:
+            return "text"
+        return "interleaved" if "text" in self.modalities else "picture"
 
     def order(self, turns: Sequence[Written]) -> Order:
         """Build the generation order for this chat, from its decoded turns and its sampling options."""
-        mode: Mode = "text"
-        if "image" in self.modalities:
-            mode = "interleaved" if "text" in self.modalities else "picture"
+        mode = self._mode
         sampling, options = self._given_options(*_TEXT_OPTIONS), self._given_options(*_SHARED_OPTIONS)
         if mode != "text":
             sampling |= self._given_options(*_IMAGE_OPTIONS)
@@ -327,6 +342,7 @@ class Chat(Body):
             turns,
             mode,
             messages=() if self.verbatim else self._decoded_messages,
+            reasons=self.reasoning_effort != "none",
             sampling=sampling,
             text_sampling=options,
             max_text=self.max_completion_tokens or self.max_tokens,

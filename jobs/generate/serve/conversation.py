@@ -8,13 +8,14 @@ docs/reference/serving.md has the measurements.
 from __future__ import annotations
 
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from itertools import groupby, takewhile
 
 from PIL import Image
 
-from nextscale.jobs.generate.output_files import Written, _SystemPrompt, images, texts
+from nextscale.jobs.common.formats.placeholders import join_parts
+from nextscale.jobs.generate.output_files import SystemPrompt, Written, images, texts
 
 _ATTACHMENTS = re.compile(r"\A<attached_files>.*?</attached_files>\s*", re.DOTALL)
 """A pattern for the list of uploads that Open WebUI puts at the start of a message for its tools."""
@@ -39,17 +40,21 @@ class DecodedMessage:
 
 
 def verbatim(messages: Sequence[DecodedMessage]) -> list[Written]:
-    """Merge the messages into alternating user and assistant turns, without changing their content.
+    """Merge the messages into alternating user and assistant turns, as the readers of training data do.
 
-    Every message that is not the assistant's, such as a system message, becomes part of a user turn.
+    An opening system message becomes the system prompt. Any other message that is not the assistant's becomes
+    part of a user turn.
     """
+    prompt, messages = _split_system_prompt(messages)
     sides = groupby(messages, key=lambda message: message.role == "assistant")
-    turns = [_join_texts([part for message in same for part in message.parts]) for _, same in sides]
-    return [[], *turns] if messages and messages[0].role == "assistant" else turns
+    turns = [_join_answers(same) if is_answer else _join_messages(same) for is_answer, same in sides]
+    if messages and messages[0].role == "assistant":
+        return [[], *turns]
+    return [[*prompt, *turn] for turn in turns[:1]] + turns[1:]
 
 
 def to_training_format(
-    messages: Sequence[DecodedMessage], converses: bool, describes: bool, has_system_turn: bool = False
+    messages: Sequence[DecodedMessage], converses: bool, describes: bool
 ) -> tuple[list[Written], list[str]]:
     """Rearrange chat messages into the model's training format. Return the turns, and a note per change.
 
@@ -57,21 +62,18 @@ def to_training_format(
         converses: whether the model was initialised from a chat model, and so can use system instructions and
             earlier turns.
         describes: whether the answer is to be text only.
-        has_system_turn: whether the model's chat template can begin with a system turn.
     """
     notes: list[str] = []
     messages = [_without_attachments(message, notes) for message in messages]
-    prompt, messages = _system_prompt(messages) if has_system_turn else ([], messages)
     turns = verbatim(messages) if converses else [_last_question(messages, notes)]
     turns[::2] = [_images_first(question, notes) for question in turns[::2]]
-    turns[0] = [*prompt, *turns[0]]
     if describes and not converses and _asks_for_description(turns[-1]):
         notes.append("the model was shown the image alone, as in its captioning training")
         turns[-1] = images(turns[-1])
     return turns, [f"messages: {note}" for note in dict.fromkeys(notes)]
 
 
-def _system_prompt(messages: list[DecodedMessage]) -> tuple[Written, list[DecodedMessage]]:
+def _split_system_prompt(messages: Sequence[DecodedMessage]) -> tuple[Written, Sequence[DecodedMessage]]:
     """Split the leading system prompt from the messages, and return both.
 
     The returned prompt is empty unless there is system text that a user message follows.
@@ -79,10 +81,28 @@ def _system_prompt(messages: list[DecodedMessage]) -> tuple[Written, list[Decode
     first = list(
         takewhile(lambda one: one.role in ("system", "developer") and not images(one.parts), messages)
     )
-    rest, prompt = messages[len(first) :], _join_texts([part for one in first for part in one.parts])
-    if prompt and rest and rest[0].role == "user" and _join_texts(rest[0].parts):
-        return [_SystemPrompt(prompt[0])], rest
+    rest, prompt = messages[len(first) :], _join_messages(first)
+    if prompt and rest and rest[0].role == "user" and join_parts(rest[0].parts):
+        return [SystemPrompt(prompt[0])], rest
     return [], messages
+
+
+def _join_messages(messages: Iterable[DecodedMessage]) -> Written:
+    """Join consecutive messages into one turn, in which each message is a paragraph."""
+    said = (parts for message in messages if (parts := join_parts(message.parts)))
+    return join_parts([part for parts in said for part in ("\n\n", *parts)][1:])
+
+
+def _join_answers(messages: Iterable[DecodedMessage]) -> Written:
+    """Join consecutive messages of the assistant into one turn, and keep all their whitespace."""
+    turn: list[str | Image.Image] = []
+    for message in messages:
+        for number, part in enumerate(filter(None, message.parts)):
+            if isinstance(part, str) and turn and isinstance(last := turn[-1], str):
+                turn[-1] = last + ("" if number else "\n\n") + part
+            else:
+                turn.append(part)
+    return turn
 
 
 def _last_question(messages: Sequence[DecodedMessage], notes: list[str]) -> Written:
@@ -98,6 +118,9 @@ def _last_question(messages: Sequence[DecodedMessage], notes: list[str]) -> Writ
         notes.append(
             "only the last question and the latest images were read: the model knows only single turns"
         )
+    if question != (trimmed := [one.strip() if isinstance(one, str) else one for one in question]):
+        notes.append("whitespace around the question was removed")
+        question = trimmed
     if images(question):
         return question
     return [*next(filter(None, map(images, reversed(earlier))), ()), *question]
@@ -115,21 +138,14 @@ def _images_first(question: Written, notes: list[str]) -> Written:
 
     If there is text between the images, they stay in place, because that text may refer to them.
     """
+    if question and isinstance(question[0], SystemPrompt):
+        return [question[0], *_images_first(question[1:], notes)]
     runs = [is_text for is_text, _ in groupby(question, lambda part: isinstance(part, str))]
     if runs.count(False) != 1 or not runs[0]:
         return question
     notes.append("images were moved before their question, as in training")
-    return _join_texts([*images(question), *texts(question)])
+    return [*images(question), "\n".join(texts(question))]
 
 
 def _asks_for_description(question: Written) -> bool:
     return len(images(question)) == 1 and bool(_PLAIN_DESCRIPTION.fullmatch(" ".join(texts(question))))
-
-
-def _join_texts(parts: Written) -> Written:
-    """Join adjacent strings with line breaks, and drop empty strings."""
-    joined: list[str | Image.Image] = []
-    for is_text, same in groupby((part for part in parts if part != ""), lambda part: isinstance(part, str)):
-        neighbours = list(same)
-        joined += ["\n".join(map(str, neighbours))] if is_text else neighbours
-    return joined

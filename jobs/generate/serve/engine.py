@@ -14,6 +14,7 @@ from PIL import Image
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.hardware.out_of_memory import OutOfMemoryError
+from nextscale.jobs.common.formats.thoughts import has_thought_tokens
 from nextscale.jobs.common.models.exported import unknown_words
 from nextscale.jobs.common.models.load import load_text
 from nextscale.jobs.common.models.resolve import text_tokenizer_of
@@ -74,9 +75,7 @@ class Engine:
         self._usual_tokens = nearest(trained.levels[trained.level].schedules(), 1, 1).tokens
         # Only a chat model's tokenizer has its own chat template.
         name = text_tokenizer_of(trained.text_tokenizer)
-        markers = load_text(name).markers if name != BUILTIN else None
-        self._converses = markers is not None
-        self._has_system_turn = bool(markers and markers.system and self._model.transformer.config.dialogue)
+        self._converses = name != BUILTIN and load_text(name).markers is not None
         self.steps = 0
         """The total number of generation steps (scales and text tokens), summed over all samples."""
 
@@ -148,9 +147,7 @@ class Engine:
         """
         turns, notes = order.turns, list[str]()
         if order.messages:
-            turns, notes = to_training_format(
-                order.messages, self._converses, order.mode == "text", self._has_system_turn
-            )
+            turns, notes = to_training_format(order.messages, self._converses, order.mode == "text")
         if not turns[-1]:
             raise UserError("is empty", "prompt", "Send text or an image")
         task = self._prepare(order, turns)
@@ -189,7 +186,7 @@ class Engine:
             "level": level_for(self.trained, order.size),
             "aspect": None if keeps_frame else order.size,
         }
-        return self._model.prepare(turns, order.mode, order.mask, **options)
+        return self._model.prepare(turns, order.mode, order.mask, reasons=order.reasons, **options)
 
     def _send_progress(self, samples: Sequence[_Sample], writers: Sequence[Writer]) -> None:
         """Send each sample's new output to its client after a step, and stop abandoned samples."""
@@ -252,6 +249,8 @@ def _adjustments(order: Order, task: Task, max_text: int) -> Iterator[str]:
     """Yield a note for each way in which the prepared task departs from the client's request."""
     if max_text < order.max_text and order.mode != "picture":
         yield f"max_tokens: lowered to {max_text:,}, to fit the context length"
+    if order.reasons and (order.mode == "picture" or not has_thought_tokens(task.generator.text)):
+        yield "reasoning_effort: the model answered without reasoning first"
     if order.size and order.mode != "text":
         schedule = task.generator.schedule
         own = (order.mask or task.finish(Image.new("RGB", (schedule.width, schedule.height)))).size

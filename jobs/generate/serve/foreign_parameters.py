@@ -59,7 +59,6 @@ CHAT_PARAMETER_RULES = _COMMON_RULES | {
     "parallel_tool_calls": ParameterRule((True, False)),
     **dict.fromkeys(("prompt_cache_key", "prompt_cache_options", "prompt_cache_retention"), _NO_CACHE),
     "prediction": ParameterRule((), "the answer was generated in full"),
-    "reasoning_effort": ParameterRule(("none",), "the model answered without reasoning first"),
     "verbosity": ParameterRule(("medium",), "the model's only verbosity was used"),
     **dict.fromkeys(
         ("frequency_penalty", "presence_penalty", "min_p", "top_logprobs"), ParameterRule((0,), _IGNORED)

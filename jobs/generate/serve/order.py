@@ -104,6 +104,8 @@ class Order:
     """Whether the client has stopped reading the response, so that generation can stop."""
     messages: Sequence[DecodedMessage] = ()
     """The original chat messages. If given, they are converted to the model's format and replace `turns`."""
+    reasons: bool = False
+    """Whether the model may start its text with a `<think>` block."""
     negative_prompt: str = ""
     prompt_kind: str | None = None
     """The meaning of the prompt when there is a mask: `instruction`, `image` or `region`. See `Options`."""

@@ -9,13 +9,12 @@ from __future__ import annotations
 import hashlib
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from typing import Any
 
 import numpy as np
 import pyarrow as pa
 
-from nextscale.infra.families import TEXT_ONLY
 from nextscale.infra.outputs.document import Document, TextSegment, parse_id
 from nextscale.infra.outputs.splits import SPLIT
 from nextscale.jobs.common.formats.curated_tars import Media
@@ -27,7 +26,7 @@ from nextscale.jobs.common.formats.schemas import (
     from_row,
     to_row,
 )
-from nextscale.jobs.common.formats.sequences import LINE_BREAK, as_dialogue, to_parts
+from nextscale.jobs.common.formats.sequences import as_dialogue, to_parts, tokenize_segments
 from nextscale.jobs.common.runtime.ahead import ahead
 from nextscale.jobs.common.runtime.attempts import die
 from nextscale.jobs.common.runtime.decoding import DecodingBudget, decoding_threads
@@ -36,7 +35,6 @@ from nextscale.jobs.tokenize.extract.codes import Codes, PictureEncoder, buckete
 from nextscale.jobs.tokenize.extract.contents import list_contents
 from nextscale.jobs.tokenize.extract.prepare import Picture, Prepared, Refusal, load, prepare
 from nextscale.jobs.tokenize.extract.settings import Views
-from nextscale.jobs.tokenize.extract.thoughts import encode_answer
 from nextscale.jobs.tokenize.extract.views import canvas
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.text import TextTokenizer
@@ -210,21 +208,9 @@ class Encoder:
     def _build_row(
         self, document: Document, images: Iterator[SegmentTokens], signatures: Sequence[bytes | None]
     ) -> dict[str, Any]:
-        segments: list[SegmentTokens] = []
-        last = document.segments[-1]
-        for before, segment in zip((None, *document.segments), document.segments, strict=False):
-            if isinstance(segment, TextSegment):
-                # In a text dialogue, every segment is a turn.
-                if isinstance(before, TextSegment) and (
-                    before.loss != segment.loss or document.family in TEXT_ONLY
-                ):
-                    segments.append(self._text(LINE_BREAK, loss=False))
-                segments.append(self._text(segment.text, segment.loss))
-            else:
-                segments.append(image := next(images))
-                if self.read_again and image.loss and segment is not last:
-                    segments.append(replace(image, loss=False))
-        made = DocumentTokens(document.sample_id, document.family, tuple(segments))
+        given = [one if isinstance(one, TextSegment) else next(images) for one in document.segments]
+        segments = tokenize_segments(given, self.text, document.has_system_prompt, self.read_again)
+        made = DocumentTokens(document.sample_id, document.family, segments)
         size = self._size(made)
         row = to_row(made, *size, document.origins)
         row[CONTENTS.name] = list_contents(document, signatures)
@@ -232,10 +218,6 @@ class Encoder:
             dialogue = as_dialogue(made, self.text)  # text-only documents are returned unchanged
             row["dialogue_tokens"], row["dialogue_pairs"] = size if dialogue is made else self._size(dialogue)
         return with_selection_columns(row, document)
-
-    def _text(self, text: str, loss: bool) -> SegmentTokens:
-        ids = encode_answer(text, self.text) if loss else self.text.encode(text)
-        return SegmentTokens("text", loss, np.array(ids, np.uint32))
 
     def _size(self, document: DocumentTokens) -> tuple[int, int]:
         """Return a document's number of sequence positions, and its number of allowed attention pairs."""

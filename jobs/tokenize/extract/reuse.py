@@ -9,7 +9,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from nextscale.infra.files import storage
-from nextscale.infra.outputs.document import Document, TextSegment
+from nextscale.infra.outputs.document import SYSTEM_PROMPT, Document, TextSegment
 from nextscale.infra.outputs.manifest import Output, digest
 from nextscale.jobs.common.runtime.earlier import Earlier, Row, key_of, rows_by
 from nextscale.jobs.tokenize.extract.views import names_a_side
@@ -24,7 +24,8 @@ IMAGE_KEYS = "image_contents"
 
 def content_key(document: Document) -> str:
     """Return a hash (16 hex digits) of everything in a document that its tokens depend on."""
-    return digest([document.model_dump(mode="json", exclude={"metadata"}), document.origins])[:16]
+    marks = [SYSTEM_PROMPT] if SYSTEM_PROMPT in document.metadata else []
+    return digest([document.model_dump(mode="json", exclude={"metadata"}), document.origins, *marks])[:16]
 
 
 def image_key(document: Document) -> str:

@@ -64,7 +64,7 @@ def parse_dialogue(
 ) -> tuple[tuple[Turn, ...], list[Media]]:
     """Parse a visual dialogue, and return its turns and the images that its messages contain or name.
 
-    Visual dialogues have no system role, so a system prompt is put at the start of the first turn.
+    A system prompt is the first turn. If it has an image, it becomes part of the first question instead.
 
     Args:
         value: the dialogue, as a list or as JSON text.
@@ -98,9 +98,19 @@ def parse_dialogue(
     first = turns[0].text
     if not is_message(entries[0]) and not any(IMAGE_MARK in turn.text for turn in turns):
         first = f"{IMAGE_MARK}\n" * images + first
-    if system and system.strip():
-        first = f"{system}\n\n{first}"
-    return (replace(turns[0], text=first), *turns[1:]), inline
+    turns[0] = replace(turns[0], text=first)
+    if not (system and system.strip()):
+        return tuple(turns), inline
+    found = (Turn("system", system), *turns)
+    return merge_system_prompt(found) if IMAGE_MARK in system else found, inline
+
+
+def merge_system_prompt(turns: Sequence[Turn]) -> tuple[Turn, ...]:
+    """Return a dialogue's turns with any system prompt as the first paragraph of the turn after it."""
+    if turns[0].role != "system":
+        return tuple(turns)
+    system, first, *others = turns
+    return (replace(first, text=f"{system.text}\n\n{first.text}"), *others)
 
 
 def join_columns(values: Sequence[Any]) -> list[Any]:
@@ -131,7 +141,7 @@ def holds_turns(value: Any) -> bool:
 
 def validate_turns(turns: Sequence[Turn], pictures: int) -> tuple[str | None, str | None]:
     """Validate a dialogue's turns and image placeholders. Return (reason, detail), or (None, None)."""
-    roles = [turn.role for turn in turns]
+    roles = [turn.role for turn in turns if turn.role != "system"]
     marks = sum(turn.text.count(IMAGE_MARK) for turn in turns)
     if roles[0] != "user" or roles[-1] != "assistant" or any(a == b for a, b in pairwise(roles)):
         return "no_dialogue", "the turns do not alternate between user and assistant"

@@ -10,8 +10,9 @@ from tests.published import SMOLLM, SMOLVLM
 from tokenizers import Tokenizer, decoders, models, pre_tokenizers, processors
 from transformers import AutoTokenizer, LlamaConfig, LlamaForCausalLM, PreTrainedTokenizerFast
 
+from nextscale.infra.outputs.document import TextSegment
 from nextscale.jobs.common.formats.schemas import DocumentTokens, SegmentTokens
-from nextscale.jobs.common.formats.sequences import as_dialogue, to_parts
+from nextscale.jobs.common.formats.sequences import as_dialogue, to_parts, tokenize_segments
 from nextscale.jobs.common.models.load import load_text, load_tokenizer, new_transformer
 from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.generate.generator import Generator
@@ -186,13 +187,13 @@ def test_a_sentence_has_the_loss_that_transformers_gives_it(begins, tmp_path):
 )
 def test_a_system_prompt_follows_the_template_or_begins_the_question(template, content, has_role, tmp_path):
     theirs, text = save_tokenizer(tmp_path, template), load_text(str(tmp_path))
-    segments = [SegmentTokens("text", n == 2, np.array(text.encode(TURNS[n]), np.uint32)) for n in range(3)]
-    marked = as_dialogue(DocumentTokens(1, "text", tuple(segments)), text)
+    segments = [TextSegment(text=TURNS[n], loss=n == 2) for n in range(3)]
+    marked = as_dialogue(DocumentTokens(1, "text", tokenize_segments(segments, text, True, False)), text)
     opening = [("system", TURNS[0]), ("user", TURNS[1])] if has_role else [("user", "\n".join(TURNS[:2]))]
     messages = [{"role": role, "content": content(said)} for role, said in opening]
     read = [id_ for one in marked.segments if not one.loss for id_ in one.ids.tolist()]
     assert read == theirs.apply_chat_template(messages, add_generation_prompt=True, return_dict=False)
     served, _ = to_training_format(
-        [DecodedMessage("system", TURNS[:1]), DecodedMessage("user", TURNS[1:2])], True, True, has_role
+        [DecodedMessage("system", TURNS[:1]), DecodedMessage("user", TURNS[1:2])], True, True
     )
     assert [id_ for part in generator_of(text).read(served, "text") for id_ in part.ids] == read

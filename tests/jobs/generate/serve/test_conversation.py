@@ -36,7 +36,7 @@ def test_a_chat_model_keeps_instructions_and_history():
         ("user", "Why?"),
         converses=True,
     )
-    assert turns == [[A, "Be brief.\nWhat?"], ["A cat."], ["Why?"]]
+    assert turns == [["Be brief.", A, "What?"], ["A cat."], ["Why?"]]
     assert notes == ["messages: images were moved before their question, as in training"]
 
 

@@ -176,7 +176,7 @@ def test_questions_answers_and_a_system_prompt_in_columns(tmp_path):
     files = {"a.csv": "img,q,a,s\n0.png,How many?,2,Be brief.\n", "0.png": b"0"}
     columns = {"turns": ["q", "a"], "images": "img", "system": "s"}
     (found,) = records(tmp_path, "understanding", files, columns=columns)
-    assert [turn.text for turn in found.turns] == ["Be brief.\n\n<image>\nHow many?", "2"]
+    assert [turn.text for turn in found.turns] == ["Be brief.", "<image>\nHow many?", "2"]
 
 
 def test_images_are_grouped_by_their_row_or_by_a_column(tmp_path):
