@@ -442,9 +442,8 @@ class Generator:
         if isinstance(part, str):
             return TextSegment(text=part, loss=loss)
         image = self.encode_image(part)
-        return SegmentTokens(
-            "image", loss, schedule=image.schedule.name, targets=image.targets, inputs=image.inputs
-        )
+        codes_N = image.targets.astype(np.uint16)
+        return SegmentTokens("image", loss, schedule=image.schedule.name, targets=codes_N, inputs=codes_N)
 
     @explain_not_finite()
     def encode_image(self, image: Image.Image) -> ImagePart:

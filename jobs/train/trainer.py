@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import zlib
-from collections import ChainMap
-from collections.abc import Generator, Iterator
+from collections.abc import Generator, Iterator, Mapping
 from dataclasses import replace
 from functools import partial
 from typing import Any
@@ -14,6 +13,7 @@ from safetensors.torch import save
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
+from nextscale.infra.lazy import LazyMapping
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import (
     Output,
@@ -155,7 +155,7 @@ class StageTrainer:
         if found := saved or self._start:
             # The optimizer's step count excludes skipped steps.
             updates = sum("skipped" not in row for row in before + rows)
-            self._engine.restore(ChainMap(found.tensors, self._initial_rows), updates)
+            self._engine.restore(_add_defaults(found.tensors, self._initial_rows), updates)
         if self._world.rank == 0 and (earlier := before or _read_earlier_metrics(self._stage.start_from)):
             self._world.show(PastMetrics([row | {"step": row["step"] - len(earlier)} for row in earlier]))
         self._rows = rows  # the loop appends to this list
@@ -326,6 +326,13 @@ def _copy_initial_rows(model: NextScaleTransformer) -> dict[str, torch.Tensor]:
             found[name] = row_E.detach().clone()
             found |= {f"{name}/{moment}": torch.zeros_like(row_E) for moment in MOMENTS}
     return found
+
+
+def _add_defaults(
+    saved: Mapping[str, torch.Tensor], defaults: Mapping[str, torch.Tensor]
+) -> Mapping[str, torch.Tensor]:
+    """Return a checkpoint's tensors, still unread, together with the `defaults` that it lacks."""
+    return LazyMapping([*saved, *defaults], lambda name: (saved if name in saved else defaults)[name])
 
 
 def _open_packs(

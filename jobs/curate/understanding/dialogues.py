@@ -107,5 +107,8 @@ def _segments(record: DialogueRecord, pictures: list[ImageSegment]) -> Iterator[
         if turn.role != "user":
             yield TextSegment(text=turn.text, loss=turn.role == "assistant")
             continue
-        for part in join_parts(split_at_placeholders(turn.text, left) if has_marks else [*left, turn.text]):
+        parts: list[str | ImageSegment] = join_parts(
+            split_at_placeholders(turn.text, left) if has_marks else [*left, turn.text]
+        )
+        for part in parts:
             yield TextSegment(text=part, loss=False) if isinstance(part, str) else part

@@ -97,7 +97,7 @@ def _join_answers(messages: Iterable[DecodedMessage]) -> Written:
     """Join consecutive messages of the assistant into one turn, and keep all their whitespace."""
     turn: list[str | Image.Image] = []
     for message in messages:
-        for number, part in enumerate(filter(None, message.parts)):
+        for number, part in enumerate(one for one in message.parts if one != ""):
             if isinstance(part, str) and turn and isinstance(last := turn[-1], str):
                 turn[-1] = last + ("" if number else "\n\n") + part
             else:

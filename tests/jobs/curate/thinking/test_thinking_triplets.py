@@ -140,6 +140,13 @@ def test_every_triplet_has_its_fate(
     assert Output(str(folder)).pictures().keys() == {"documents", "funnel"}
 
 
+def test_a_triplet_keeps_its_whitespace(tmp_path: Path) -> None:
+    texts = [f"    {LEAF}\n", f"\n{GREEN}  "]
+    (tmp_path / "in").mkdir()
+    ((document, _),) = iter_documents(str(curate(tmp_path, as_jsonl(tmp_path / "in", [(png(0), *texts)]))))
+    assert [one.text for one in document.segments[:2]] == texts
+
+
 def test_a_changed_limit_keeps_others(tmp_path: Path) -> None:
     rows = [triplet for triplet, _ in TRIPLETS[:8]]
     (tmp_path / "in").mkdir()
