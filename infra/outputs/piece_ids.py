@@ -24,5 +24,5 @@ def get_curated_id(row: Mapping[str, Any]) -> int:
     A whole text has one origin. A piece of a long text has an id of its own, and the text's id before that
     origin. Every other document has the id that curation gave it.
     """
-    origins = row.get("origins") or ()
+    origins = row.get("origins") or []
     return int(origins[0] if row["family"] in TEXT_ONLY and len(origins) > 1 else row["sample_id"])
