@@ -29,10 +29,14 @@ def test_every_form_gives_the_same_prompts(tmp_path, name):
     assert read_prompts([], tmp_path / name, needed=True) == PROMPTS
 
 
+def test_a_short_prompt_in_a_code_page_is_decoded(tmp_path):
+    (tmp_path / "a.txt").write_bytes("a cat\rкот".encode("cp1251"))
+    assert read_prompts([], tmp_path / "a.txt", needed=True) == ["a cat", "кот"]
+
+
 @pytest.mark.parametrize(
     ("name", "content", "message"),
     [
-        ("a.txt", b"a cat\r\xea\xee\xf2", r"a\.txt:2: .*not UTF-8"),
         ("a.txt", b"{\\rtf1 a cat}", "rich text"),
         (
             "a.jsonl",

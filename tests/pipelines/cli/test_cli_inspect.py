@@ -219,7 +219,7 @@ def test_the_right_format_with_other_contents_is_one_line_with_the_setting(tmp_p
         ({"README.md": "x"}, "no data recognised (other files: 1), such as README.md"),
         ({".a.jpg": JPEG}, "such as .a.jpg (hidden"),
         ({"a.7z.001": "x", "a.rar": "x"}, "2 RAR or 7z archives. Unpack"),
-        ({"a.arrow": "x", "state.json": "{}"}, "to_parquet"),
+        ({"a.arrow": "x", "state.json": "{}"}, "1 Arrow file with damage"),
         ({"a.parquet": "version https://git-lfs.github.com/spec/v1\n" + "0" * 90}, "git lfs pull"),
         ({"a.csv": f"path,caption\n../0.jpg,{CAT}\n"}, "also contains the files that they name"),
         ({"a.parquet": "cut off"}, "1 Parquet file with damage"),

@@ -71,7 +71,7 @@ def test_thresholds_hold_for_what_was_decided(filtered: pa.Table, tmp_path: Path
     "values",
     [
         {"characters": 10},
-        {"characters": 10**6},
+        {"characters": 10**8},
         {"words": 3},
         {"word_length": 2.0},
         {"word_length": 11.0},
