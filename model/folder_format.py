@@ -1,7 +1,7 @@
 """Check the format version of a model's folder: the key `format` in its JSON files, or 1 without it.
 
-The key is omitted while the format is 1, because the bytes of a model are part of the fingerprint of every
-output made with it.
+A file has the lowest format that can hold it. The key is omitted for format 1, because the bytes of a
+model are part of the fingerprint of every output made with it.
 """
 
 from __future__ import annotations
@@ -10,7 +10,7 @@ import json
 from pathlib import Path
 from typing import Any
 
-FORMAT = 1
+FORMAT = 2
 """The newest model format version. Increase it for any change that a reader of this format would misread.
 
 That includes every new key or weight that such a reader would refuse.

@@ -55,11 +55,16 @@ The learning rate is still low in these steps, so the weights have hardly change
 GPUS: dict[Device, float | None] = {"auto": None, "cpu": 0.0, "cuda": 1.0}
 """The number of GPUs per worker for each `device` setting. None uses a GPU if one is available."""
 
+_WIDTH_CORRECTION = (
+    "in a wide model that is new to images, the embedding of the number of scales no longer drowns the codes"
+)
+
 
 def assets(recipe: Recipe, stage: str) -> list[JobAsset]:
     """Return the asset that trains the transformer for a stage of the recipe, as a list of one."""
     # A resumed checkpoint has the previous stage behind it, so changed data must not train that stage again.
     before = [] if recipe.stages[stage].resume_from else find_previous_stage(recipe, stage)
+    is_new = not (before or recipe.stages[stage].start_from or find_shipped(recipe.model.pretrained or ""))
     return [
         JobAsset(
             key=f"training/{stage}",
@@ -71,6 +76,7 @@ def assets(recipe: Recipe, stage: str) -> list[JobAsset]:
                 stage_name=stage,
                 stage=recipe.stages[stage],
                 model=recipe.model,
+                distillation=recipe.get_distillation(stage),
                 needed=_steps_started_from(recipe, stage),
             ),
             description=f"The transformer after stage {stage}.",
@@ -84,7 +90,8 @@ def assets(recipe: Recipe, stage: str) -> list[JobAsset]:
             thresholds={"stage": HOW_IT_RUNS | IN_PACKS, "needed": True},
             at_launch=("stage", HOW_IT_RUNS - {"cpu_precision", "gpu_precision"}),
             resources=Resources(gpus=GPUS[recipe.device]),
-            version="3",
+            version="4" if is_new else "3",
+            corrections={"4": _WIDTH_CORRECTION} if is_new else {},
         )
     ]
 

@@ -1,10 +1,10 @@
 """Train SmolLM2-135M with the recipe `nextflow`, on scenes of one shape and 32 pixels.
 
-    python -m bench.nextflow.study ./study
+    python -m bench.nextflow.study ./study [--branch NAME]
     python -m bench.nextflow.score ./study PROSE
 
-Apart from `_REWEIGHTING`, the settings below change only the recipe's data and sizes.
-An interrupted run resumes.
+The settings below change the recipe's data, sizes and mixture, and the length of GRPO. The branches share the
+study's home, and reuse every output that their changes do not affect. An interrupted run resumes.
 """
 
 from __future__ import annotations
@@ -13,19 +13,25 @@ import argparse
 from pathlib import Path
 from typing import Any
 
+import torch
+from transformers import AutoConfig, AutoModelForCausalLM, AutoTokenizer
+
 import nextscale
 from bench.nextflow.shapes import write_dataset
 
+LANGUAGE_MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 SIDE = 32
-STEPS = {"alignment": 50, "pretrain_small": 60, "pretrain_large": 900, "continued": 40, "sft": 330}
-KEPT_EVERY = 300
-"""The interval of the checkpoints that `text_mixture.py` reads."""
+STEPS = {"alignment": 30, "pretrain_small": 30, "pretrain_large": 1100, "continued": 120, "sft": 700}
+STAGES = [*STEPS, "rl"]
 
 _FILTERS = {"min_side": SIDE, "min_entropy": 0, "min_sharpness": 0, "max_border": 1, "max_frame": 1}
 _ONLY_EXACT = {"max_distance": 0, "max_colour_difference": 0}
+_MIXTURE = {"t2i": 0.27, "understanding": 0.2, "edit": 0.3, "subject": 0.23}
+"""The token shares with which a step has about equally many documents of each task."""
 
 _DATA: dict[str, Any] = {
-    "tokenizer": {"pretrained": "builtin"},  # the shipped dual-codebook tokenizer, which knows scenes
+    # This tokenizer has only the pixel branch, whose codes a model can copy. The encoder serves curation.
+    "tokenizer": {"pretrained": "scenes", "semantic": {"pretrained": "builtin/semantic"}},
     # The curation of photos would crop the shapes, or take them for copies of each other.
     "curation.t2i.filters": _FILTERS,
     "curation.t2i.duplicates": _ONLY_EXACT,
@@ -50,40 +56,64 @@ _SIZES: dict[str, Any] = {
     "levels.small.schedule": [1, 2, 3],
     "levels.large.schedule": [1, 2, 3, 4],
     "replay.texts.count": 768,
-    "reinforcement.scales": 3,
-    "reinforcement.steps": 12,
+    "replay.texts.tokens": 64,
+    "reinforcement.steps": 40,
+    "reinforcement.learning_rate": 5e-4,
     "reinforcement.prompts.captions": 200,
     "reinforcement.threads": 1,
     "reinforcement.compare": None,
     "family_evaluation": None,
-    "stages.pretrain_large.keep_every": KEPT_EVERY,
     **{f"stages.{name}.steps": steps for name, steps in STEPS.items()},
+    **{f"stages.{name}.mixture": _MIXTURE for name in list(STEPS)[1:]},
     **{f"stages.{name}.threads": 1 for name in STEPS},
-    **{f"stages.{name}.checkpoint_every": 150 for name in STEPS},
+    **{f"stages.{name}.checkpoint_every": 100 for name in STEPS},
     **{f"stages.{name}.packing.held_out": 0.005 for name in STEPS},
 }
-_REWEIGHTING = {
-    f"stages.{name}.scale_reweight": 0.0 if name in ("continued", "sft") else 0.9 for name in STEPS
-}
-"""The scale reweighting of the recorded run. The recipe has none at this size, which the ablations favour."""
+
+_ALL_WEIGHTS = {"trainable": "all", "lora": None, "optimizer": "adamw", "learning_rate": 3e-4}
+_PRETRAINING = ("pretrain_small", "pretrain_large")
 
 
-def open_project(folder: Path, home: Path, changes: dict[str, Any] | None = None) -> nextscale.Project:
-    """Write the study's data into a folder if it is missing, and return the project with some changes."""
+def list_branches(folder: Path) -> dict[str, tuple[str, dict[str, Any]]]:
+    """Return each branch's last stage, and its changes to the study's settings."""
+    # A LoRA cannot make up for random weights, so this branch trains them all. It has no language to keep,
+    # and its packs have only the other four fifths of the tokens.
+    random = {f"stages.{name}.{key}": one for name in _PRETRAINING for key, one in _ALL_WEIGHTS.items()}
+    random |= {f"stages.{name}.embedding_learning_rate": 2e-3 for name in _PRETRAINING}
+    random |= {f"stages.{name}.packing.fill": 0.4 for name in _PRETRAINING}
+    random |= {"model.pretrained": str(folder / "random-weights"), "replay": None}
+    return {"main": ("rl", {}), "random-weights": ("pretrain_large", random)}
+
+
+def open_project(folder: Path, changes: dict[str, Any] | None = None) -> nextscale.Project:
+    """Write the study's inputs into a folder if they are missing, and return the project with changes."""
     write_dataset(folder / "data", SIDE)
+    _write_random_model(folder / "random-weights")
     names = {"t2i": "images", "edit": "edits", "subject": "subjects"}
     sources = {f"sources.{family}.uri": str(folder / "data" / name) for family, name in names.items()}
-    return nextscale.Project("nextflow", home, sources | _DATA | _SIZES | _REWEIGHTING | (changes or {}))
+    return nextscale.Project("nextflow", folder / "home", sources | _DATA | _SIZES | (changes or {}))
+
+
+def _write_random_model(folder: Path) -> None:
+    """Write the language model's network with random weights, unless the folder exists."""
+    if not folder.exists():
+        torch.manual_seed(0)
+        partial_folder, config = folder.with_suffix(".partial"), AutoConfig.from_pretrained(LANGUAGE_MODEL)
+        AutoModelForCausalLM.from_config(config).save_pretrained(partial_folder)
+        AutoTokenizer.from_pretrained(LANGUAGE_MODEL).save_pretrained(partial_folder)
+        partial_folder.rename(folder)
 
 
 def main() -> None:
-    """Run the study's pipeline."""
+    """Run the pipeline of a branch."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("folder", type=Path, help="the folder for the data and the home")
+    parser.add_argument("--branch", choices=list(list_branches(Path())), default="main")
     parser.add_argument("--select", help="the assets to build, as for `nextscale run`; default: all")
     options = parser.parse_args()
     folder = options.folder.resolve()
-    open_project(folder, folder / "home").build(options.select)
+    stage, changes = list_branches(folder)[options.branch]
+    open_project(folder, changes).build(options.select or f"training/{stage}")
 
 
 if __name__ == "__main__":

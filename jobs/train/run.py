@@ -99,10 +99,13 @@ def run(
             spec.model_copy(update={"settings": settings}), as_compared(spec.settings, left_out)
         )
         # A checkpoint whose origin lacks "spread views" read consecutive views, and resumes in that order.
-        origins = (task.origin, *task.earlier_origins)
-        task = replace(task, origin=digest([task.origin, "spread views"]), earlier_origins=origins)
+        origins: tuple[str, ...] = (task.origin, *task.earlier_origins)
+        spread = [digest([one, "spread views"]) for one in origins]
         if first := find_stage_position(task, packs):
-            task = replace(task, origin=digest([task.origin, first]), earlier_origins=())
+            spread, origins = [digest([one, first]) for one in spread], ()
+        task = replace(
+            task, origin=spread[0], earlier_origins=(*spread[1:], *origins), consecutive_origins=origins
+        )
         if packs < (busy := min(stage.workers, stage.packs_per_step)):
             report.log(
                 f"warning: the data fills fewer packs ({packs}) than there are workers ({busy}), so every "

@@ -488,6 +488,8 @@ class TrainSettings(Section):
     stage_name: str
     stage: Stage
     model: Model
+    distillation: float = 0.0
+    """The recipe's `replay.texts.distillation` if the stage's texts are replay texts, and otherwise 0."""
     needed: tuple[int, ...] = ()
     """The steps whose checkpoints must be kept, because later stages start from them."""
     previews: Previews | None = None

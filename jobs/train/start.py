@@ -12,7 +12,6 @@ from typing import Any
 
 import torch
 from safetensors import SafetensorError
-from torch import nn
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
@@ -35,7 +34,7 @@ from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.common.models.stored import StoredTensors
 from nextscale.jobs.common.training.checkpoints.files import PT_MARKER, files_by_step
 from nextscale.jobs.common.training.checkpoints.merged_lora import FACTORS
-from nextscale.jobs.common.training.checkpoints.reading import Saved, read_checkpoints
+from nextscale.jobs.common.training.checkpoints.reading import WIDTH_SCALED, Saved, read_checkpoints
 from nextscale.jobs.common.training.loop import Task, task_of
 from nextscale.jobs.common.training.process_group import ALONE, World
 from nextscale.jobs.common.training.reporting.publish import publish_folder
@@ -248,9 +247,16 @@ def _read_model_index(output: str) -> tuple[list[FileEntry], TransformerConfig, 
     return files, config, StoredTensors([storage.join(output, file.path) for file in files])
 
 
+def match_checkpoint(model: NextScaleTransformer, saved: Saved) -> None:
+    """Turn a new model's `width_scaled` off if the checkpoint that it takes over was trained without it."""
+    if WIDTH_SCALED not in saved.tensors:
+        model.drop_width_scaling()
+
+
 @torch.no_grad()
-def overwrite(model: nn.Module, saved: Saved, world: World = ALONE) -> None:
+def overwrite(model: NextScaleTransformer, saved: Saved, world: World = ALONE) -> None:
     """Copy a checkpoint's weights into the model. Weights that the checkpoint's stage froze are unchanged."""
+    match_checkpoint(model, saved)
     parameters = dict(model.named_parameters())
     trained: dict[str, torch.Tensor] = {name: p for name, p in parameters.items() if name in saved.tensors}
     for name in sorted(saved.tensors):

@@ -49,6 +49,7 @@ from nextscale.jobs.common.training.reporting.run_files import (
     name_of,
     training_of,
 )
+from nextscale.jobs.train.distillation import Teacher
 from nextscale.jobs.train.held_out.evaluator import HeldOutEvaluator
 from nextscale.jobs.train.loader import Batch, PackLoader, PackOrder
 from nextscale.jobs.train.pack_shuffle import POSITIONS, find_first_position
@@ -57,7 +58,7 @@ from nextscale.jobs.train.settings import (
     Stage,
     TrainSettings,
 )
-from nextscale.jobs.train.start import continues_first_format, first_checkpoint, start_model
+from nextscale.jobs.train.start import continues_first_format, first_checkpoint, match_checkpoint, start_model
 from nextscale.jobs.train.step_metrics import (
     average_losses,
     measure_expert_loads,
@@ -103,8 +104,12 @@ class StageTrainer:
         rate = partial(learning_rate_of, stage)
         self.checkpoints = shared_checkpoints(task, world, rate, task.settings.keeps)
         self._resumed = self._load_checkpoint()
+        if self._resumed:
+            match_checkpoint(self.model, self._resumed)
         dtype = choose_training_dtype(world, self._resumed, stage.gpu_precision, stage.cpu_precision)
         self._engine = self._start_engine(dtype)
+        weight = task.settings.distillation
+        self._teacher = Teacher(task.settings.model, weight, world.device, dtype) if weight else None
 
         # These watch the training, and never change the weights.
         self.ceiling = LossCeiling(self.model.config.text_vocabulary + self.model.config.codebook_size)
@@ -115,7 +120,7 @@ class StageTrainer:
     def step(self, step: int, data: list[Batch], most_norm: float) -> Row:
         """Run one training step. Then generate samples if due, and the held-out loss before a checkpoint."""
         stage, rate = self._stage, learning_rate_of(self._stage, step)
-        packed = [batch.packed for batch in data]
+        packed = [self._teacher.annotate(batch) if self._teacher else batch.packed for batch in data]
         weights = torch.stack([batch.weights_T.sum(dtype=torch.float64) for batch in packed]).sum()
         total_weight = float(self._world.sum(weights))
         # At a learning rate of 0, a negative limit skips every update. A zero update would turn -0 into 0.
@@ -149,15 +154,16 @@ class StageTrainer:
         the checkpoint has state for all trainable weights.
         """
         saved, self._resumed = self._resumed, None
-        if self.checkpoints.has_earlier_history:
+        earlier = self.checkpoints.earlier_history
+        if earlier is not None and self._task.earlier_origins[earlier] in self._task.consecutive_origins:
             self._loader = replace(self._loader, spreads_views=False)
         before, rows = (to_rows(one.metrics) if one else [] for one in (self._start, saved))
         if found := saved or self._start:
             # The optimizer's step count excludes skipped steps.
             updates = sum("skipped" not in row for row in before + rows)
             self._engine.restore(_add_defaults(found.tensors, self._initial_rows), updates)
-        if self._world.rank == 0 and (earlier := before or _read_earlier_metrics(self._stage.start_from)):
-            self._world.show(PastMetrics([row | {"step": row["step"] - len(earlier)} for row in earlier]))
+        if self._world.rank == 0 and (past := before or _read_earlier_metrics(self._stage.start_from)):
+            self._world.show(PastMetrics([row | {"step": row["step"] - len(past)} for row in past]))
         self._rows = rows  # the loop appends to this list
         self._held_out.resume(len(rows))
         return rows

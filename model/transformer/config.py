@@ -38,6 +38,9 @@ _ALWAYS_WRITTEN = (
 All others are omitted at their defaults, so that a new field does not change the bytes of a saved model.
 """
 
+_UNSTATED: dict[str, Any] = {"width_scaled": False}
+"""The values that a `config.json` means by omitting a key, where they differ from the field's default."""
+
 _ALIGNED = 8
 """The number of which an expert's widths must be a multiple.
 
@@ -143,6 +146,13 @@ class TransformerConfig:
     Each pass is conditioned on the earlier passes, and 1 predicts a whole scale at once. Small grids get
     fewer passes. See `passes.py`.
     """
+    width_scaled: bool = True
+    """Whether the updates of the weights for images change their outputs equally at every hidden width.
+
+    AdamW moves each weight by about the learning rate, so a matrix's output moves in proportion to its number
+    of inputs. To cancel that, the sinusoid of the number of scales is divided by the width, and the matrices
+    that read the hidden width learn more slowly in a wide model. A stored model without this key has neither.
+    """
 
     def __post_init__(self) -> None:
         if (
@@ -243,7 +253,10 @@ class TransformerConfig:
     def save(self, folder: Path) -> None:
         """Write this configuration to `config.json` in a folder, atomically."""
         optional = {f.name: f.default for f in fields(self) if f.name not in _ALWAYS_WRITTEN}
-        values = {name: v for name, v in asdict(self).items() if v != optional.get(name, MISSING)}
+        values = {
+            name: v for name, v in asdict(self).items() if v != (optional | _UNSTATED).get(name, MISSING)
+        }
+        values |= {"format": 2} if self.width_scaled else {}
         text = json.dumps(values, indent=2, sort_keys=True) + "\n"
         write_atomically(folder / CONFIG_FILE, lambda path: path.write_text(text))
 
@@ -260,7 +273,7 @@ class TransformerConfig:
         if unknown:
             raise ValueError(f"{path}: unknown keys {sorted(unknown)}")
         try:
-            return cls(**values)
+            return cls(**_UNSTATED | values)
         except TypeError as error:
             raise ValueError(f"{path}: {error}") from error
 

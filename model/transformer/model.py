@@ -96,6 +96,9 @@ class NextScaleTransformer(nn.Module):
         with in_loss():
             hidden_PE = self._hidden_as_in_generation(batch, batch.supervised.places_P, routings.append)
         report = self._cross_entropy(hidden_PE, batch)
+        if batch.offsets_PE is not None:
+            pull = (hidden_PE * batch.offsets_PE * batch.weights_T[batch.supervised.places_P, None]).sum()
+            report = replace(report, loss_sum=report.loss_sum + (pull - pull.detach()))
         if not routings:
             return report
         uneven, loads_LX = balance(torch.stack(routings), batch.document_T != PADDING)
@@ -206,6 +209,10 @@ class NextScaleTransformer(nn.Module):
     def new_parameters(self) -> dict[str, nn.Parameter]:
         """Return, by name, the parameters that were added for images, which the alignment stage trains."""
         return {name: p for name, p in self.named_parameters() if name.startswith("visual")}
+
+    def drop_width_scaling(self) -> None:
+        """Turn `width_scaled` off in place, to take over weights that were trained without it."""
+        self.config, self.visual.count_divisor = replace(self.config, width_scaled=False), 1
 
     def add_lora(self, rank: int, alpha: float, targets: Collection[str], seed: int) -> None:
         """Add LoRA factors to the `attention` or `feed_forward` layers, in place. Saving merges them.

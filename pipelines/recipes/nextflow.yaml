@@ -15,10 +15,10 @@
 #   - There are two resolutions up to 256 pixels instead of three up to 1,024, and images are cropped to squares.
 #   - With a smaller codebook than the paper's, self-correction samples among fewer than 50 codes.
 #   - The lengths follow the data, which is read several times. All stages after the alignment have the same mixture.
-#   - Without `sources.text`, the language model writes the text for the mixture itself.
+#   - Without `sources.text`, the language model writes the text for the mixture itself, and is distilled on it.
 #   - Text is 20% of the tokens, where Table 1 has 25%. The alignment has 26% descriptions instead of half.
 #   - The weights that were added for images learn faster than the others, and the text embeddings are frozen.
-#   - SFT, and the alignment on a CPU, have higher learning rates.
+#   - SFT has a higher learning rate. One machine without a GPU trains a LoRA with Muon instead of all weights.
 #   - The curation is that of `unified`, with a small captioner and a heuristic aesthetic score.
 #   - SFT uses the same records in the chat format. The reasoning (6.4) and the diffusion decoder (3.3) are left out.
 #   - GRPO's rewards are those of `unified`. The paper does not name its own.
@@ -32,7 +32,7 @@ seed: 0
 include:
   unified-scratch: [
     curation, vlm, reinforcement.rewards, tokenizer_evaluation, family_evaluation, metrics,
-    fit.source_defaults, fit.rules.remote_gpus, fit.rules.shortlist, fit.rules.bf16, fit.rules.dis,
+    fit.source_defaults, fit.rules.remote_gpus, fit.rules.shortlist, fit.rules.dis,
   ]
 
 sources: {}
@@ -206,6 +206,40 @@ fit:
         reinforcement.prompts.captions: 16
         evaluation.samples_per_prompt: 1
         metrics: null                               # --set 'metrics={}' adds them
+    short_training:    # In the few steps that a CPU has time for, a LoRA with Muon learns more and forgets less.
+      when: {device: cpu, cluster: false}
+      values:
+        model.context_mode: final
+        stages.pretrain_small.trainable: new
+        stages.pretrain_small.lora: {rank: 64}
+        stages.pretrain_small.optimizer: muon
+        stages.pretrain_small.learning_rate: 3e-3
+        stages.pretrain_small.new_learning_rate: 3e-3
+        stages.pretrain_large.trainable: new
+        stages.pretrain_large.lora: {rank: 64}
+        stages.pretrain_large.optimizer: muon
+        stages.pretrain_large.learning_rate: 3e-3
+        stages.pretrain_large.new_learning_rate: 3e-3
+        stages.continued.trainable: new
+        stages.continued.lora: {rank: 64}
+        stages.continued.optimizer: muon
+        stages.continued.learning_rate: 1.5e-3
+        stages.continued.new_learning_rate: 1.5e-3
+        stages.sft.trainable: new
+        stages.sft.lora: {rank: 64}
+        stages.sft.optimizer: muon
+        stages.sft.learning_rate: 1.5e-3
+        stages.sft.new_learning_rate: 1.5e-3
+    bf16:              # only with instructions for it: emulated bf16 is slower than fp32
+      when: {cpu_bf16: true}
+      assumes: [launcher]
+      values:
+        inference.precision: bf16
+        stages.alignment.cpu_precision: bf16
+        stages.pretrain_small.cpu_precision: bf16
+        stages.pretrain_large.cpu_precision: bf16
+        stages.continued.cpu_precision: bf16
+        stages.sft.cpu_precision: bf16
     threads:
       when: {device: cpu}
       values:

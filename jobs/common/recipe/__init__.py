@@ -549,6 +549,11 @@ class Recipe(Section):
         is_needed = self.model.pretrained and any(one.trains_language_model for one in self.stages.values())
         return texts if texts and texts.share and is_needed else None
 
+    def get_distillation(self, stage: str) -> float:
+        """Return the weight with which a stage distils the language model on the replay texts, or 0."""
+        texts = self.replay_texts
+        return texts.distillation if texts and self.stages[stage].trains_language_model else 0.0
+
     def benchmarked(self, name: str) -> list[str]:
         """Return the names of the training stages after which a benchmark runs, in training order.
 

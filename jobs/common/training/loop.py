@@ -53,6 +53,8 @@ class Task(Generic[S]):
 
     The training may also resume from checkpoints that were written with one of these as their `origin`.
     """
+    consecutive_origins: tuple[str, ...] = ()
+    """Those of `earlier_origins` whose trainings read an image's views one after the other."""
     inference: Inference = PLAIN_INFERENCE
     """The inference settings for networks that are run but not trained, such as reward models."""
     ancestors: tuple[str, ...] = ()

@@ -46,16 +46,18 @@ _LABEL_TOKENS = 256
 
 
 def require_supported(name: str) -> None:
-    """Check, from its configuration alone, that transformers supports a model as image-text-to-text.
+    """Check, without the weights, that transformers supports a model and can build its processor.
 
     Raises:
-        UserError: the model is missing, or cannot answer questions about images.
+        UserError: the model is missing, cannot answer questions about images, or needs another package.
     """
     _read_config(name)
+    with blame_setting("vlm.model", _FIX):
+        _load_processor(local_folder(name, weights=False), split_images=False)
 
 
 def _read_config(name: str) -> Any:
-    """Read a model's transformers configuration. It raises the errors of `require_supported`."""
+    """Read a model's transformers configuration. A `UserError` says if it is missing or unsupported."""
     with blame_setting("vlm.model", _FIX):
         folder = local_folder(name, weights=False)
         try:
@@ -76,7 +78,7 @@ def count_weights(name: str) -> int:
     Raises:
         UserError: the model is missing or unsupported, or its files are incomplete.
     """
-    require_supported(name)
+    _read_config(name)
     with blame_setting("vlm.model", _FIX):
         files: list[Any] = [safe_open(file, "np") for file in local_folder(name).glob("model*.safetensors")]
     return sum(math.prod(file.get_slice(key).get_shape()) for file in files for key in file.keys())  # noqa: SIM118

@@ -42,6 +42,11 @@ class ReplayTexts(Section):
     """The number of texts. If one of the stages has `dialogue: true`, a quarter of them are dialogues."""
     tokens: int = Field(default=128, ge=8, le=8192)
     """The maximum length of a text, or of a dialogue's answer, in tokens."""
+    distillation: float = Field(default=3.0, ge=0)
+    """The loss weight with which the texts are learnt from the language model's whole distribution.
+
+    Each worker then holds a frozen copy of that model. With 0, the texts are learnt like any other.
+    """
 
     def mixed_into(self, stage: Stage) -> Stage:
         """Return the stage with the texts added to its mixture, or unchanged if its language model is frozen.

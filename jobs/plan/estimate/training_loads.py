@@ -10,6 +10,7 @@ import torch
 from pydantic import BaseModel
 
 from nextscale.jobs.common.models.resolve import find_export
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.training.optimizers.settings import OPTIMIZERS
 from nextscale.jobs.common.training.precision import PADDED_TO
 from nextscale.jobs.generate.device import tokenizer_dtype
@@ -35,6 +36,7 @@ from nextscale.jobs.tokenize.diffusion.settings import DiffusionSettings, Diffus
 from nextscale.jobs.tokenize.semantic.settings import SemanticEncoder, SemanticSettings
 from nextscale.jobs.tokenize.tokenizer.settings import TokenizerSettings, TokenizerShared
 from nextscale.jobs.train.settings import Lora, Stage, TrainSettings
+from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.network.attention import has_flex_attention
 
 
@@ -54,22 +56,28 @@ def training_loads(setup: Setup, settings: BaseModel) -> Iterator[Load]:
             yield _diffusion_load(setup, settings)
 
 
-def _stage_load(setup: Setup, settings: TrainSettings) -> Load:
-    config, own, start = setup.transformer, settings.stage, setup.recipe.model.pretrained
-    is_first = settings.stage_name == next(iter(setup.recipe.stages)) and not own.start_from
+def describe_learner(recipe: Recipe, config: TransformerConfig, name: str, stage: Stage) -> Learner:
+    """Return the weights that the recipe's stage `name` trains if it has the settings `stage`."""
+    start, lora = recipe.model.pretrained, stage.lora
+    is_first = name == next(iter(recipe.stages)) and not stage.start_from
     knows_images = not is_first or bool(start and not known_backbone(start) and find_export(start))
+    return Learner(
+        config,
+        frozen=stage.trainable != "all" or lora is not None,
+        images_learn=stage.trainable != "all" or not knows_images,
+        rank=lora.rank if lora else 0,
+        targets=tuple((lora or Lora()).targets),
+        embeddings_learn=stage.embedding_learning_rate != 0,
+    )
+
+
+def _stage_load(setup: Setup, settings: TrainSettings) -> Load:
+    own = settings.stage
 
     def need(stage: Stage) -> Need:
-        lora, optimizer = stage.lora, OPTIMIZERS[stage.optimizer]
+        optimizer = OPTIMIZERS[stage.optimizer]
         workers = setup.workers(stage.min_workers or stage.workers)
-        learner = Learner(
-            config,
-            frozen=stage.trainable != "all" or lora is not None,
-            images_learn=stage.trainable != "all" or not knows_images,
-            rank=lora.rank if lora else 0,
-            targets=tuple((lora or Lora()).targets),
-            embeddings_learn=stage.embedding_learning_rate != 0,
-        )
+        learner = describe_learner(setup.recipe, setup.transformer, settings.stage_name, stage)
         training = TransformerTraining(
             learner,
             positions=_pad_length(stage.packing.max_tokens),
@@ -82,7 +90,10 @@ def _stage_load(setup: Setup, settings: TrainSettings) -> Load:
             dtype=_choose_dtype(setup, stage.gpu_precision),
             bucketed=not has_flex_attention(setup.hardware.card.capability),
         )
-        return setup.of_training(training.peak, workers, *training.host)
+        teacher = count_transformer_parameters(learner).whole * bool(settings.distillation)
+        each, first = training.host  # The teacher is loaded in fp32, before any checkpoint is written.
+        peak = training.peak + training.dtype.itemsize * teacher
+        return setup.of_training(peak, workers, max(each, 4 * teacher), first)
 
     ways = [(1, False), (2, False), (1, True), (2, True), (3, False), (3, True)]
     ways = [way for way in ways if OPTIMIZERS[own.optimizer].accepts(way[0], offload=False)]

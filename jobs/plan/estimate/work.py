@@ -24,6 +24,7 @@ from nextscale.jobs.common.models.small_decoder import find_small_decoder
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.stage_packs import find_rebalancing
 from nextscale.jobs.common.runtime.batch_runner import Runner
+from nextscale.jobs.common.training.checkpoints.writing import KEPT
 from nextscale.jobs.curate.behaviour import load_behaviour
 from nextscale.jobs.evaluate.settings import CAPTIONS, ENCODER, FID, LEAST_IMAGES, TEXT_ENCODER
 from nextscale.jobs.generate.replay.settings import TEXTS_PER_UNIT
@@ -32,6 +33,8 @@ from nextscale.jobs.pack.mixture import cap_tokens, choose_tokens, describe_usag
 from nextscale.jobs.pack.plan import WINDOW_DOCUMENTS
 from nextscale.jobs.pack.settings import CAPPED, USAGE
 from nextscale.jobs.pack.split import UNIT_BYTES
+from nextscale.jobs.plan.estimate.activations import Learner
+from nextscale.jobs.plan.estimate.checkpoint_bytes import count_checkpoints, estimate_training_bytes
 from nextscale.jobs.plan.estimate.curation_work import estimate_curation
 from nextscale.jobs.plan.estimate.network_sizes import shapes_of, tokenizer_shapes
 from nextscale.jobs.plan.estimate.networks import (
@@ -51,6 +54,7 @@ from nextscale.jobs.plan.estimate.sources import merged
 from nextscale.jobs.plan.estimate.steps import Step as Step
 from nextscale.jobs.plan.estimate.steps import Work as Work
 from nextscale.jobs.plan.estimate.token_bytes import count_document_bytes, count_latent_bytes
+from nextscale.jobs.plan.estimate.training_loads import describe_learner
 from nextscale.jobs.reinforce.settings import CuratedCaptions, EncoderReward, LikenessReward, Reinforcement
 from nextscale.jobs.sample_data.scenes.prompts import fixed_prompts
 from nextscale.jobs.tokenize.diffusion.settings import UPSCALE, StageName
@@ -85,7 +89,7 @@ Generation takes two forward passes for guidance, each 2.6 times slower than its
 (bench/results/generate-cpu.json). Training takes one forward and one backward pass.
 """
 BYTES_PER_WEIGHT = 4 + 2 * 12
-"""The bytes that a training stores per parameter: the model, and two checkpoints with optimizer state."""
+"""The bytes that a tokenizer's training stores per parameter: the model, and two whole checkpoints."""
 PUBLISHED_ENCODER = Pass(flops=162e9)
 """The cost of embedding one image with a ViT-L/14, which is assumed for any encoder of unknown size."""
 _JUDGE_SIZES = {ENCODER: (384, 12, 14), TEXT_ENCODER: (768, 12, 16)}
@@ -412,7 +416,11 @@ class _Flow:
             small = self._decode_small(stage.level)
             passes += [(previews, small)] if small else self._count_previews([stage.level], previews)
         work = _training(step, documents, passes, stage.workers, stage.threads)
-        return replace(work, tokens=tokens, readings=readings)
+        steps = stage.steps or math.ceil(tokens / (room * stage.packs_per_step))
+        sized = step.settings.model_copy(update={"stage": stage.model_copy(update={"steps": steps})})
+        learner = describe_learner(self._recipe, self._config, sized.stage_name, stage)
+        size = estimate_training_bytes(learner, count_checkpoints(sized))
+        return replace(work, tokens=tokens, readings=readings, bytes=size)
 
     def _choose_tokens(self, name: str, is_capped: bool = True) -> dict[str, float]:
         """Estimate the training tokens that a stage packs of each of its own portions that has data."""
@@ -461,7 +469,11 @@ class _Flow:
         judged += self._count_previews([rl.level], tested) if small else []
         passes = [(pictures * prefix, self._pack("t2i", rl.level, 1)), *drawn.passes, *judged]
         work = _training(step, pictures, passes, rl.workers + rl.rollout_actors, rl.threads)
-        return replace(work, tokens=drawn.tokens, note=note)
+        learner = Learner(
+            self._config, frozen=bool(rl.adapter_rank), images_learn=False, rank=rl.adapter_rank
+        )
+        size = estimate_training_bytes(learner, KEPT + rl.steps // (rl.keep_every or math.inf))
+        return replace(work, tokens=drawn.tokens, note=note, bytes=size)
 
     def compare_rewards(self, step: Step) -> Work:
         rl, samples = step.settings.training.reinforcement, step.settings.samples

@@ -72,4 +72,5 @@ def _estimate_cpu_gib(recipe: Recipe) -> float:
     parameters, embeddings = count_parameters(model), count_parameters(model.model.embed_tokens)
     stages = (one for one in recipe.stages.values() if one.trainable == "all" and not one.lora)
     trained = max((parameters - embeddings * (one.embedding_learning_rate == 0) for one in stages), default=0)
-    return (parameters * _WEIGHT_BYTES + trained * _TRAINED_BYTES) / 2**30
+    copies = 1 + any(map(recipe.get_distillation, recipe.stages))
+    return (copies * parameters * _WEIGHT_BYTES + trained * _TRAINED_BYTES) / 2**30

@@ -57,6 +57,8 @@ class VisualEmbedding(nn.Module):
         self.markers = nn.Embedding(2, config.hidden)
         self.scale = nn.Embedding(config.max_scales, config.hidden)
         self.scale_count = nn.Linear(config.hidden, config.hidden, bias=False)
+        # The sinusoid is the same for all cells. Undivided, it soon becomes a constant that drowns the codes.
+        self.count_divisor = config.hidden if config.width_scaled else 1
         self.filters: nn.Embedding | None = None
         if config.residual_convolutions:
             self.filters = nn.Embedding(config.residual_convolutions, filter_width(config.codebook_width))
@@ -335,7 +337,7 @@ class VisualEmbedding(nn.Module):
         """Embed each pair of (scale, number of scales of its image) as one vector: [L, E]."""
         weight = self.scale.weight
         scales_L = torch.tensor([scale - 1 for scale, _ in labels], dtype=torch.int64)
-        counts = [sinusoid(count, self.scale.embedding_dim) for _, count in labels]
+        counts = [sinusoid(count, self.scale.embedding_dim) / self.count_divisor for _, count in labels]
         counts_LE = torch.stack(counts) if counts else torch.empty(0, self.scale.embedding_dim)
         scales_L = copy_to_device(scales_L, weight.device)
         counts_LE = copy_to_device(counts_LE.to(weight.dtype), weight.device)

@@ -14,7 +14,7 @@ each pass of a predicted block is a step, so steps do not grow monotonically wit
 RoPE position of text, which an image advances by its number of scales plus two.
 
 Shapes: T positions of a pack, I images of one schedule, N tokens of an image, M positions of an image,
-P supervised positions, X those that predict text, C those that predict codes.
+P supervised positions, X those that predict text, C those that predict codes, E hidden width.
 """
 
 from __future__ import annotations
@@ -146,6 +146,8 @@ class PackedBatch:
     weights_T: Tensor
     images: tuple[ImageGroup, ...]
     spans: tuple[tuple[int, int], ...]
+    offsets_PE: Tensor | None = None
+    """Vectors to add to the loss's gradients of the supervised positions' hidden states, for distillation."""
 
     @cached_property
     def supervised(self) -> SupervisedPositions:

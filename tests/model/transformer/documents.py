@@ -44,6 +44,7 @@ def make_model(seed: int = 0, **changes: Any) -> NextScaleTransformer:
         for parameter in model.parameters():
             if parameter.ndim == 2:
                 parameter.normal_(std=parameter.shape[1] ** -0.5)
+        model.visual.scale_count.weight.mul_(model.visual.count_divisor)
     return model.eval()
 
 

@@ -205,7 +205,7 @@ def test_llama_3_1_as_it_was_published(tmp_path: Path) -> None:
 
 def test_a_qwen2_5_is_stored_as_by_earlier_releases(tmp_path: Path) -> None:
     qwen(max_position_embeddings=4096).save_pretrained(tmp_path)
-    config_of(tmp_path).save(tmp_path / "ours")
+    replace(config_of(tmp_path), width_scaled=False).save(tmp_path / "ours")
     written = json.loads((tmp_path / "ours" / "config.json").read_text())
     assert written.keys() == json.loads(find_weights("builtin/transformer/config.json").read_text()).keys()
     assert written["max_positions"] == 4096

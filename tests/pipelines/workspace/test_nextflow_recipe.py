@@ -127,9 +127,9 @@ def test_a_model_that_main_memory_cannot_hold_is_refused_with_those_that_fit(tmp
     recipe = fit(
         tmp_path, IMAGES, "tokenizer={pretrained: builtin}", f"model.pretrained={LANGUAGE_MODELS[2]}"
     ).recipe
-    require_main_memory(recipe, 32)
-    with pytest.raises(UserError, match=r"needs over 20 GiB, but the machine has 16 GiB") as refusal:
-        require_main_memory(recipe, 16)
+    require_main_memory(recipe, 16)
+    with pytest.raises(UserError, match=r"needs over 12 GiB, but the machine has 8 GiB") as refusal:
+        require_main_memory(recipe, 8)
     assert f"fits: {LANGUAGE_MODELS[0]}, {LANGUAGE_MODELS[1]}. To try" in str(refusal.value)
 
 
@@ -143,7 +143,7 @@ def test_a_model_that_the_gpu_cannot_hold_is_refused_with_those_that_fit(tmp_pat
 
 @pytest.mark.parametrize(
     ("card", "gpus", "offloads"),
-    [("T4", 1, False), ("8", 1, True), ("RTX-4090", 1, False), ("H100", 8, False)],
+    [("T4", 1, False), ("11", 1, True), ("RTX-4090", 1, False), ("H100", 8, False)],
 )
 def test_the_trainings_fit_the_card_and_offload_only_if_they_must(tmp_path, card, gpus, offloads):
     recipe = fit(

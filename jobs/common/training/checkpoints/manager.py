@@ -76,8 +76,8 @@ class Checkpoints:
         """
         self._output, self._world, self._history = output.rstrip("/"), world, history
         self.keeps, self._earlier_histories = keeps, earlier_histories
-        self.has_earlier_history = False
-        """Whether the loaded checkpoint has one of the `earlier_histories`, because older code wrote it."""
+        self.earlier_history: int | None = None
+        """The index among `earlier_histories` of the loaded checkpoint's history, if older code wrote it."""
         self.loaded_run: str | None = None
         """The folder of the run whose checkpoint `load_newest` has loaded, which may be a sibling run."""
         self.protected: Collection[int] = ()
@@ -169,7 +169,7 @@ class Checkpoints:
         if place.receipts and place.receipts[0].history in earlier:
             version = earlier.index(place.receipts[0].history)
             self._history = lambda step: list(self._earlier_histories(step))[version]
-            self.has_earlier_history = True
+            self.earlier_history = version
 
     def _candidates(self, steps: int) -> Iterator[CheckpointRef]:
         """Yield the checkpoints of at most `steps` steps that this run could resume from, newest first.

@@ -43,6 +43,9 @@ JUDGED_BY = "loss/held_out"
 
 METRICS_FILE = "metrics.parquet"
 
+WIDTH_SCALED = "config/width_scaled"
+"""The name of a tensor whose presence says that a checkpoint's model has this option of its config."""
+
 
 @dataclass(frozen=True)
 class Saved:
@@ -276,7 +279,7 @@ def _is_intact(place: CheckpointRef, world: World) -> bool:
 def _mean(checkpoints: Sequence[Mapping[str, Tensor]]) -> Mapping[str, Tensor]:
     """Return the lazily computed mean of several checkpoints' fp32 weights, without the optimizer state."""
     return LazyMapping(
-        (name for name in checkpoints[0] if "/" not in name),
+        (name for name in checkpoints[0] if "/" not in name or name == WIDTH_SCALED),
         # The tensors are read and added one at a time, because each may take gigabytes.
         lambda name: reduce(torch.add, (tensors[name] for tensors in checkpoints)) / len(checkpoints),
     )

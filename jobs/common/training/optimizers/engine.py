@@ -21,6 +21,7 @@ from torch import Tensor, nn
 from torch.nn import functional
 
 from nextscale.jobs.common.media.tensors import mixed_precision
+from nextscale.jobs.common.training.checkpoints.reading import WIDTH_SCALED
 from nextscale.jobs.common.training.checkpoints.tensor_shards import NamedTensor, TensorShard
 from nextscale.jobs.common.training.divergence import is_sound
 from nextscale.jobs.common.training.optimizers.batch_threads import BatchThreads
@@ -101,7 +102,7 @@ class Engine(Protocol):
     def tensors(self) -> Iterator[tuple[str, Tensor]]:
         """Yield the trainable fp32 weights by name, and their optimizer state as `<name>/<state key>`.
 
-        In fp16, the loss scale follows as `SCALE_STATE`.
+        In fp16, the loss scale follows as `SCALE_STATE`. A model with `width_scaled` adds that mark.
         """
         ...
 
@@ -257,7 +258,7 @@ class _LocalEngine:
             yield name, parameter
             for moment, value in self._optimizer.export_state(parameter).items():
                 yield f"{name}/{moment}", value
-        yield from _list_scale_state(self)
+        yield from _list_other_state(self, self._model)
 
     def local_tensors(self) -> Iterator[NamedTensor]:
         return self.tensors()
@@ -453,14 +454,14 @@ class _ZeroEngine:
             yield name, safe_get_full_fp32_param(parameter)
             for moment in MOMENTS:
                 yield f"{name}/{moment}", safe_get_full_optimizer_state(parameter, moment)
-        yield from _list_scale_state(self)
+        yield from _list_other_state(self, self._model)
 
     def local_tensors(self) -> Iterator[NamedTensor]:
         for name, parameter in _trainable(self._model).items():
             for key, moment in ((name, None), *((f"{name}/{one}", one) for one in MOMENTS)):
                 shard = self._get_shard(parameter, moment)
                 yield key, shard if self._world.size > 1 else shard.values.view(shard.shape)
-        yield from _list_scale_state(self)
+        yield from _list_other_state(self, self._model)
 
     def _get_shard(self, parameter: Any, moment: str | None) -> TensorShard:
         """Return this process's shard of a parameter's optimizer state, or of its fp32 weight for None."""
@@ -576,9 +577,10 @@ def _has_forward_overflow(world: World, reports: Sequence[Any], norm: float) -> 
     return not math.isfinite(norm) and not world.all(all(one.loss_sum.isfinite() for one in reports))
 
 
-def _list_scale_state(engine: Engine) -> list[tuple[str, Tensor]]:
-    """Return the loss scale as a checkpoint's named tensor, or nothing if the engine has none."""
-    return [(SCALE_STATE, engine.loss_scale.to_tensor())] if engine.loss_scale else []
+def _list_other_state(engine: Engine, model: NextScaleTransformer) -> list[tuple[str, Tensor]]:
+    """Return a checkpoint's tensors that belong to no weight: the loss scale, and the mark `WIDTH_SCALED`."""
+    found = [(SCALE_STATE, engine.loss_scale.to_tensor())] if engine.loss_scale else []
+    return found + [(WIDTH_SCALED, torch.ones(()))] * model.config.width_scaled
 
 
 def _trainable(model: nn.Module) -> dict[str, nn.Parameter]:

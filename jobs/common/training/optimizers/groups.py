@@ -18,6 +18,15 @@ BETAS = (0.9, 0.95)
 MOMENTS = ("exp_avg", "exp_avg_sq")
 """The names of AdamW's two state tensors, which are also their names in checkpoints."""
 
+BASE_WIDTH = 256
+"""The hidden width up to which all weights for images learn at the rate that the recipe states."""
+
+_WIDE_MATRICES = (
+    *("visual.connect.weight", "visual_head.weight", "visual.passes.2.weight"),
+    *("visual.extra.neighbours.2.weight", "visual.extra.source.2.weight", "visual.extra.prompt.0.weight"),
+)
+"""The matrices for images that read the hidden width. Their rate falls with it (muP, arXiv 2203.03466)."""
+
 _RELATIVE_RATE, OPTIMIZER = "relative_rate", "optimizer"
 """The keys in a parameter group for its learning rate multiplier, and for the name of its optimizer."""
 
@@ -35,7 +44,11 @@ def parameter_groups(
     The arguments are described in `start_engine`.
     """
     embeddings = {module.weight for module in model.modules() if isinstance(module, nn.Embedding)}
-    rates: dict[Tensor, float] = dict.fromkeys(model.new_parameters().values(), new_rate)
+    slowed = min(1.0, BASE_WIDTH / model.config.hidden) if model.config.width_scaled else 1.0
+    rates: dict[Tensor, float] = {
+        weight: new_rate * (slowed if name in _WIDE_MATRICES else 1.0)
+        for name, weight in model.new_parameters().items()
+    }
     # At a rate of 0 the matrix is frozen, and only separately trained rows are left.
     rates |= dict.fromkeys(model.model.embed_tokens.parameters(), embedding_rate or 1.0)
     matrices = {p for p in model.model.layers.parameters() if p.ndim == 2}

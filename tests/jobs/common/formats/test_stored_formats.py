@@ -80,7 +80,7 @@ def test_a_newer_model_is_refused_and_not_taken_for_damaged(home, name, kind, lo
     first = kind.load(folder)
     change(home / name, format=1)
     assert kind.load(folder) == first
-    change(home / name, format=2, unknown=True)
+    change(home / name, format=3, unknown=True)
     with pytest.raises(ValueError, match="upgrade nextscale"):
         kind.load(folder)
     with pytest.raises(UserError, match=UPGRADE):

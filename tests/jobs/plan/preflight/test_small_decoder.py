@@ -56,7 +56,7 @@ def test_both_kinds_decode_as_the_saved_networks_do(tmp_path):
         ({"blocks": [1, 1, 10**9]}, "blocks must list"),
         ({"latent_channels": True}, "must be an integer"),
         ({"autoencoder": "x" * 10**5}, "bytes"),
-        ({"format": 2}, "upgrade nextscale"),
+        ({"format": 3}, "upgrade nextscale"),
         ({"_class_name": "AutoencoderKL"}, "no AutoencoderTiny"),
         ({"_class_name": "AutoencoderTiny", "num_decoder_blocks": [10**9] * 4}, "blocks must list"),
         ({"bias": torch.nan}, "NaN"),
