@@ -48,4 +48,6 @@ def write_nextflow_inputs(folder):
     for stage in STAGES:
         own = {"steps": 4, "warmup_steps": 1, "checkpoint_every": 2, "packing.max_tokens": 512, "threads": 1}
         overrides |= {f"stages.{stage}.{key}": value for key, value in own.items()}
-    return overrides
+    # The last stage trains all weights, as on a GPU, and the others the LoRA of a CPU.
+    own = {"trainable": "all", "lora": None, "optimizer": "adamw", "learning_rate": 5e-5}
+    return overrides | {f"stages.sft.{key}": value for key, value in own.items()}

@@ -1,4 +1,4 @@
-"""Compare the paper's design choices on a tiny model, with five seeds and 400 tests for each score.
+"""Compare the paper's design choices on a tiny model, with four seeds and 400 tests for each score.
 
     python -m bench.nextflow.ablations ./ablations
 

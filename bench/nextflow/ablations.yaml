@@ -3,7 +3,7 @@
 
 format: 3
 name: paper-ablations
-seeds: [0, 1, 2, 3, 4]
+seeds: [0, 1, 2, 3]
 variants:
   two_heads: {model.separate_heads: true}
   no_correction: {tokens.self_correction.probability: 0}

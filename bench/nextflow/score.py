@@ -1,9 +1,9 @@
-"""Score the study's model after each stage, and draw its results.
+"""Score the study's model after each stage and its branch with random weights, and draw its results.
 
-    python -m bench.nextflow.score ./study PROSE [--stages pretrain_large sft]
+    python -m bench.nextflow.score ./study PROSE [--models pretrain_large sft]
 
 PROSE is `lee_background.cor` from the test data of the package gensim: 300 news articles, one on each line.
-The scores of each stage are kept in the study's folder, so an interrupted run resumes.
+The scores of each model are kept in the study's folder, so an interrupted run resumes.
 """
 
 from __future__ import annotations
@@ -13,32 +13,34 @@ import io
 from collections.abc import Sequence
 from functools import partial
 from pathlib import Path
-from statistics import fmean
+from statistics import fmean, stdev
 from typing import Any
 
 import torch
 from PIL import Image
 from transformers import AutoModelForCausalLM
 
-import nextscale
 from bench.harness import kept, write_result
 from bench.nextflow import shapes
-from bench.nextflow.study import SIDE, STEPS
+from bench.nextflow.study import LANGUAGE_MODEL, SCHEDULE, SIDE, STAGES, list_branches, open_project
 from bench.quality.scenes import PACKAGES, share
 from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.jobs.common.charts.sheets import contact_sheet
+from nextscale.jobs.common.models.load import load_transformer
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.evaluate.tasks.solve import solve_examples
 from nextscale.jobs.generate.generator import Ask, Generator
 from nextscale.jobs.sample_data.scenes.checks import Parts, join_texts, list_images
 from nextscale.jobs.sample_data.scenes.tasks import Example
+from nextscale.jobs.tokenize.tokenizer.settings import Level
 from nextscale.jobs.train.held_out.prose_record import PROSE
 from nextscale.model.text import load_text_tokenizer
 from nextscale.model.transformer.sequence.layout import TextPart, pack
 
-LANGUAGE_MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 TESTS = 200
-STAGES = [*STEPS, "rl"]
+RANDOM = "random-weights"
+MODELS = [*STAGES[2:], RANDOM]
+"""The models to score: the main branch's stages from the full resolution on, and the other branch's last."""
 
 SAMPLING = Sampling(guidance=1.0, temperature=0.3, final_temperature=0.1, text_temperature=0.0)
 """The sampling settings of all scores. They were fixed before the training."""
@@ -58,23 +60,37 @@ _SHOWN = 8
 
 
 def main() -> None:
-    """Score the stages. Once all of them are scored, record the result and draw the last one's samples."""
+    """Score the models. Once all of them are scored, record the result and draw the last stage's samples."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("folder", type=Path, help="the study's folder")
     parser.add_argument("prose", type=Path, help="a text file with an article on each line")
-    parser.add_argument("--stages", nargs="+", choices=STAGES, default=STAGES, help="default: all")
+    parser.add_argument("--models", nargs="+", choices=MODELS, default=MODELS, help="default: all")
     options = parser.parse_args()
     torch.set_num_threads(1)
-    home, scores = options.folder / "home", options.folder / "scores"
-    articles = read_articles(options.prose)
+    folder, articles = options.folder.resolve(), read_articles(options.prose)
+    scores = folder / "scores"
     figures = {"language model": kept(scores, "language-model", partial(score_language_model, articles))}
-    for stage in options.stages:
-        figures[stage] = kept(scores, stage, partial(score_stage, home, stage, articles))
-    if options.stages == STAGES:
-        generator = load_generator(home, STAGES[-1])
+    for name in options.models:
+        stage, changes = list_branches(folder).get(name, (name, {}))
+        figures[name] = kept(scores, name, partial(score_stage, folder, stage, changes, articles))
+    if options.models == MODELS:
+        generator = load_generator(folder, "rl")
         figures["tokenizer"] = {"reconstructions": score_reconstructions(generator)}
+        figures["gain of GRPO"] = subtract_scores(figures["rl"], figures["sft"])
+        figures["gain of the language model"] = subtract_scores(figures["pretrain_large"], figures[RANDOM])
         write_result("nextflow-study", figures, PACKAGES)
         Image.open(io.BytesIO(draw_samples(generator))).convert("RGB").save(_PICTURE, quality=88)
+
+
+def subtract_scores(first: dict[str, Any], second: dict[str, Any]) -> dict[str, Any]:
+    """Return the difference of two models' accuracies on each task, with its paired 95% interval."""
+    found = {}
+    for task, scores in first.items():
+        if isinstance(scores, dict) and "verdicts" in scores and task in second:
+            pairs = zip(scores["verdicts"], second[task]["verdicts"], strict=True)
+            gains = [int(one) - int(other) for one, other in pairs]
+            found[task] = {"mean": fmean(gains), "margin": round(1.96 * stdev(gains) / len(gains) ** 0.5, 3)}
+    return found
 
 
 def read_articles(path: Path) -> list[list[int]]:
@@ -83,11 +99,12 @@ def read_articles(path: Path) -> list[list[int]]:
     return [text.encode(line)[:_ARTICLE_TOKENS] for line in lines[:_ARTICLES]]
 
 
-def load_generator(home: Path, stage: str, step: int | None = None) -> Generator:
-    """Load the model or a checkpoint of a stage, at the resolution at which that stage trained."""
-    trained = nextscale.load(home=home, stage=stage, step=step).trained
-    level = trained.levels[trained.level]
-    return Generator.load(trained.transformer, trained.tokenizer, level, trained.text_tokenizer)
+def load_generator(folder: Path, stage: str, changes: dict[str, Any] | None = None) -> Generator:
+    """Load a stage's model in bf16, from the main branch or from the branch with these changes."""
+    project = open_project(folder, changes)
+    (model,), (tokenizer,) = (project.folders(key) for key in (f"training/{stage}", "tokenizer/decoder"))
+    level = Level(schedule=SCHEDULE, cell=8)
+    return Generator.load(model, tokenizer, level, LANGUAGE_MODEL, dtype=torch.bfloat16)
 
 
 @torch.no_grad()
@@ -101,24 +118,26 @@ def score_language_model(articles: Sequence[list[int]]) -> dict[str, Any]:
 @torch.no_grad()
 def measure_prose(generator: Generator, articles: Sequence[list[int]]) -> float:
     """Return a model's loss on the articles in nats per token, with one softmax over words and codes."""
-    model, losses = generator.transformer, []
+    model, losses = load_transformer(generator.where), []  # in fp32, like the language model
     for ids in articles:
         losses += model(pack([[TextPart(ids)]], model.config)).losses_P[: len(ids) - 1].tolist()
     return round(fmean(losses), 4)
 
 
-def score_stage(home: Path, stage: str, articles: Sequence[list[int]]) -> dict[str, Any]:
+def score_stage(
+    folder: Path, stage: str, changes: dict[str, Any], articles: Sequence[list[int]]
+) -> dict[str, Any]:
     """Return a stage's accuracy on each task, and its loss on prose. The last stage gets further tests."""
-    generator = load_generator(home, stage)
-    metadata = read_manifest(nextscale.load(home=home, stage=stage).trained.transformer).metadata
+    generator = load_generator(folder, stage, changes)
+    metadata = read_manifest(generator.where).metadata
     scores: dict[str, Any] = {name: metadata.get(name) for name in ("steps", "tokens_seen", PROSE)}
     scores["prose"] = measure_prose(generator, articles)
     tasks = make_tests(TESTS)
+    tasks["generation, held-back synonyms"] = shapes.make_generations(TESTS, is_held_back=True)
     if stage == STAGES[-1]:
         subjects = tasks["subjects"]
         others = [*subjects[1:], subjects[0]]
         tasks["subjects, wrong reference"] = list(map(Example.with_image_of, subjects, others))
-        tasks["generation, held-back synonyms"] = shapes.make_generations(TESTS, is_held_back=True)
         scores["answers"] = {question: _answer(generator, question) for question in _QUESTIONS}
     for name, examples in tasks.items():
         scores[name] = score_task(examples, solve_examples(generator, examples, SAMPLING))
@@ -142,6 +161,7 @@ def score_task(examples: Sequence[Example], results: Sequence[Parts]) -> dict[st
     looks = list(map(shapes.get_look, examples))
     unseen = [right for right, look in zip(verdicts, looks, strict=True) if look not in shapes.TRAINED_LOOKS]
     scores = share(verdicts) | {"untrained looks": share(unseen)}
+    scores["verdicts"] = "".join(str(int(one)) for one in verdicts)
     found = [set(shapes.find_look(one)) | shapes.list_named(join_texts(one)) for one in results]
     for attribute in shapes.Look._fields:
         right = (getattr(look, attribute) in own for look, own in zip(looks, found, strict=True))

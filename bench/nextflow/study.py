@@ -20,7 +20,7 @@ import nextscale
 from bench.nextflow.shapes import write_dataset
 
 LANGUAGE_MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
-SIDE = 32
+SIDE, SCHEDULE = 32, [1, 2, 3, 4]
 STEPS = {"alignment": 30, "pretrain_small": 30, "pretrain_large": 1100, "continued": 120, "sft": 700}
 STAGES = [*STEPS, "rl"]
 
@@ -54,7 +54,7 @@ _DATA: dict[str, Any] = {
 }
 _SIZES: dict[str, Any] = {
     "levels.small.schedule": [1, 2, 3],
-    "levels.large.schedule": [1, 2, 3, 4],
+    "levels.large.schedule": SCHEDULE,
     "replay.texts.count": 768,
     "replay.texts.tokens": 64,
     "reinforcement.steps": 40,

@@ -181,7 +181,10 @@ class Stage(Section):
     learning_rate: float = Field(ge=0)
     """The peak learning rate. With 0, the stage only measures its losses and changes no weights."""
     new_learning_rate: float | None = Field(default=None, ge=0)
-    """The peak learning rate of the weights added for images, on the same schedule. Null: `learning_rate`."""
+    """The peak learning rate of the weights added for images, on the same schedule. Null: `learning_rate`.
+
+    In a model wider than 256, the matrices that read the hidden width get 256 / width of this rate.
+    """
     embedding_learning_rate: float | None = Field(default=None, ge=0)
     """The peak learning rate of the text embeddings, on the same schedule. Null: `learning_rate`.
 

@@ -2,6 +2,7 @@
 
 import json
 import shutil
+from pathlib import Path
 
 import pytest
 import torch
@@ -117,6 +118,14 @@ def test_workers_with_sharded_weights_measure_the_same_loss_on_prose(copy):
     sharded = metadata_of(copy, "training/sft")["prose_loss"]
     assert (sharded["reference"], sharded["start"]) == pytest.approx((alone["reference"], alone["start"]))
     assert sharded["end"] != alone["end"]
+
+
+def test_the_plan_estimates_the_bytes_of_the_trainings(whole):
+    planned = json.loads(call(whole[0], "plan", "--json").stdout)["assets"]
+    keys, project = [f"training/{name}" for name in (*STAGES, "rl")], nextscale.Project(home=whole[0])
+    stored = (path for key in keys for path in Path(project.folders(key)[0]).rglob("*.safetensors"))
+    estimate = sum(planned[key]["bytes"] for key in keys)
+    assert estimate == pytest.approx(sum(path.stat().st_size for path in stored), rel=0.2)
 
 
 def test_the_text_embeddings_stay_as_they_were(inputs, whole):

@@ -143,7 +143,7 @@ def test_a_model_that_the_gpu_cannot_hold_is_refused_with_those_that_fit(tmp_pat
 
 @pytest.mark.parametrize(
     ("card", "gpus", "offloads"),
-    [("T4", 1, False), ("11", 1, True), ("RTX-4090", 1, False), ("H100", 8, False)],
+    [("T4", 1, False), ("11.5", 1, True), ("RTX-4090", 1, False), ("H100", 8, False)],
 )
 def test_the_trainings_fit_the_card_and_offload_only_if_they_must(tmp_path, card, gpus, offloads):
     recipe = fit(
