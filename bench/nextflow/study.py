@@ -3,8 +3,8 @@
     python -m bench.nextflow.study ./study [--branch NAME]
     python -m bench.nextflow.score ./study PROSE
 
-The settings below change the recipe's data, sizes and mixture, and the length of GRPO. The branches share the
-study's home, and reuse every output that their changes do not affect. An interrupted run resumes.
+The settings below are all that differs from the recipe. The branches share the study's home, and reuse every
+output that their changes do not affect. An interrupted run resumes.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from bench.nextflow.shapes import write_dataset
 
 LANGUAGE_MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 SIDE, SCHEDULE = 32, [1, 2, 3, 4]
-STEPS = {"alignment": 30, "pretrain_small": 30, "pretrain_large": 1100, "continued": 120, "sft": 700}
+STEPS = {"alignment": 30, "pretrain_small": 15, "pretrain_large": 500, "continued": 50, "sft": 280}
 STAGES = [*STEPS, "rl"]
 
 _FILTERS = {"min_side": SIDE, "min_entropy": 0, "min_sharpness": 0, "max_border": 1, "max_frame": 1}
@@ -30,8 +30,8 @@ _MIXTURE = {"t2i": 0.27, "understanding": 0.2, "edit": 0.3, "subject": 0.23}
 """The token shares with which a step has about equally many documents of each task."""
 
 _DATA: dict[str, Any] = {
-    # This tokenizer has only the pixel branch, whose codes a model can copy. The encoder serves curation.
-    "tokenizer": {"pretrained": "scenes", "semantic": {"pretrained": "builtin/semantic"}},
+    # With this dual-codebook tokenizer, a model learns to carry a shape over sooner than with pixel codes.
+    "tokenizer": {"pretrained": "builtin"},
     # The curation of photos would crop the shapes, or take them for copies of each other.
     "curation.t2i.filters": _FILTERS,
     "curation.t2i.duplicates": _ONLY_EXACT,
@@ -65,6 +65,10 @@ _SIZES: dict[str, Any] = {
     "family_evaluation": None,
     **{f"stages.{name}.steps": steps for name, steps in STEPS.items()},
     **{f"stages.{name}.mixture": _MIXTURE for name in list(STEPS)[1:]},
+    **{f"stages.{name}.packing.fill": 1.0 for name in list(STEPS)[1:]},
+    # The tests sample without guidance, and the ablations find no gain from self-correction at this size.
+    **{f"stages.{name}.caption_dropout": 0 for name in STEPS},
+    "tokens.self_correction.probability": 0,
     **{f"stages.{name}.threads": 1 for name in STEPS},
     **{f"stages.{name}.checkpoint_every": 100 for name in STEPS},
     **{f"stages.{name}.packing.held_out": 0.005 for name in STEPS},
@@ -80,7 +84,7 @@ def list_branches(folder: Path) -> dict[str, tuple[str, dict[str, Any]]]:
     # and its packs have only the other four fifths of the tokens.
     random = {f"stages.{name}.{key}": one for name in _PRETRAINING for key, one in _ALL_WEIGHTS.items()}
     random |= {f"stages.{name}.embedding_learning_rate": 2e-3 for name in _PRETRAINING}
-    random |= {f"stages.{name}.packing.fill": 0.4 for name in _PRETRAINING}
+    random |= {f"stages.{name}.packing.fill": 0.8 for name in _PRETRAINING}
     random |= {"model.pretrained": str(folder / "random-weights"), "replay": None}
     return {"main": ("rl", {}), "random-weights": ("pretrain_large", random)}
 

@@ -23,7 +23,7 @@ from bench.quality.scenes import PACKAGES
 START, STAGE = "pretrain_large", "continued"
 BRANCHES: dict[str, dict[str, Any]] = {
     "sampled-text": {"replay.texts.distillation": 0},
-    "no-text": {"replay": None, f"stages.{STAGE}.packing.fill": 0.4},
+    "no-text": {"replay": None, f"stages.{STAGE}.packing.fill": 0.8},
 }
 
 

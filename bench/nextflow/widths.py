@@ -45,7 +45,7 @@ class Training(NamedTuple):
 TRAININGS = {
     "alignment on a GPU": Training(1e-3),
     "pretraining on a GPU": Training(1e-3, 1e-4),
-    "pretraining on a CPU": Training(3e-3, 3e-3, "muon"),
+    "pretraining on a CPU": Training(1.5e-3, 2e-3, "muon"),
 }
 
 

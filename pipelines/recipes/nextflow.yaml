@@ -213,23 +213,23 @@ fit:
         stages.pretrain_small.trainable: new
         stages.pretrain_small.lora: {rank: 64}
         stages.pretrain_small.optimizer: muon
-        stages.pretrain_small.learning_rate: 3e-3
-        stages.pretrain_small.new_learning_rate: 3e-3
+        stages.pretrain_small.learning_rate: 2e-3
+        stages.pretrain_small.new_learning_rate: 1.5e-3
         stages.pretrain_large.trainable: new
         stages.pretrain_large.lora: {rank: 64}
         stages.pretrain_large.optimizer: muon
-        stages.pretrain_large.learning_rate: 3e-3
-        stages.pretrain_large.new_learning_rate: 3e-3
+        stages.pretrain_large.learning_rate: 2e-3
+        stages.pretrain_large.new_learning_rate: 1.5e-3
         stages.continued.trainable: new
         stages.continued.lora: {rank: 64}
         stages.continued.optimizer: muon
-        stages.continued.learning_rate: 1.5e-3
-        stages.continued.new_learning_rate: 1.5e-3
+        stages.continued.learning_rate: 1e-3
+        stages.continued.new_learning_rate: 7.5e-4
         stages.sft.trainable: new
         stages.sft.lora: {rank: 64}
         stages.sft.optimizer: muon
-        stages.sft.learning_rate: 1.5e-3
-        stages.sft.new_learning_rate: 1.5e-3
+        stages.sft.learning_rate: 1e-3
+        stages.sft.new_learning_rate: 7.5e-4
     bf16:              # only with instructions for it: emulated bf16 is slower than fp32
       when: {cpu_bf16: true}
       assumes: [launcher]

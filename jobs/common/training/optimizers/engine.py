@@ -208,7 +208,8 @@ class _LocalEngine:
         )
         self.loss_scale = LossScale(INITIAL_SCALE, 0) if is_scaled else None
         world.copy_from_first(model.parameters())
-        self._optimizer = GroupedOptimizer(groups, dtype, stacked=threads > 1 or world.device.type == "cuda")
+        stacked = threads > 1 or world.device.type == "cuda" or bool(model.lora_scale)
+        self._optimizer = GroupedOptimizer(groups, dtype, stacked)
         # Each process computes Muon's updates itself, and different GPU models round them differently.
         self._replicas_drift = world.size > 1 and world.has_mixed_devices()
 
