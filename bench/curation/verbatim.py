@@ -211,7 +211,7 @@ def count_outcomes(families: dict[str, list[Record]], work: Path) -> dict[str, A
             else:
                 counts["good"][outcome] += 1
                 counts["good_rejected"].update([found["reason"]] if outcome == "rejected" else [])
-                datasets[f"{found['family']}/{record.dataset}"][found.get("reason", outcome)] += 1
+                datasets[f"{found['family']}/{record.dataset}"][found.get("reason") or outcome] += 1
             for one in found.get("replaced") or ():
                 counts["redactions"]["example" if _MADE_UP.search(one) else "other"] += 1
             if outcome != "identical":

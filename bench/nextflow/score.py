@@ -39,8 +39,8 @@ from nextscale.model.transformer.sequence.layout import TextPart, pack
 
 TESTS = 200
 RANDOM = "random-weights"
-MODELS = [*STAGES[2:], RANDOM]
-"""The models to score: the main branch's stages from the full resolution on, and the other branch's last."""
+MODELS = ["pretrain_large", "sft", "rl", RANDOM]
+"""The models to score: three stages of the main branch, and the last stage of the other branch."""
 
 SAMPLING = Sampling(guidance=1.0, temperature=0.3, final_temperature=0.1, text_temperature=0.0)
 """The sampling settings of all scores. They were fixed before the training."""

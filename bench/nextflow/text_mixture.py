@@ -16,9 +16,19 @@ from typing import Any
 import torch
 
 from bench.harness import kept, write_result
-from bench.nextflow.score import read_articles, score_stage, subtract_scores
+from bench.nextflow.score import (
+    SAMPLING,
+    TESTS,
+    load_generator,
+    measure_prose,
+    read_articles,
+    score_task,
+    subtract_scores,
+)
+from bench.nextflow.shapes import make_generations
 from bench.nextflow.study import open_project
 from bench.quality.scenes import PACKAGES
+from nextscale.jobs.evaluate.tasks.solve import solve_examples
 
 START, STAGE = "pretrain_large", "continued"
 BRANCHES: dict[str, dict[str, Any]] = {
@@ -32,7 +42,14 @@ def train_and_score(folder: Path, changes: dict[str, Any], articles: list[list[i
     (start,) = open_project(folder).folders(f"training/{START}")
     changes = changes | {f"stages.{STAGE}.start_from": start}
     open_project(folder, changes).build(f"training/{STAGE}")
-    return score_stage(folder, STAGE, changes, articles)
+    return score_model(folder, changes, articles)
+
+
+def score_model(folder: Path, changes: dict[str, Any], articles: list[list[int]]) -> dict[str, Any]:
+    """Return the accuracy of generation, and the loss on prose, of a branch's model."""
+    generator, examples = load_generator(folder, STAGE, changes), make_generations(TESTS)
+    results = solve_examples(generator, examples, SAMPLING)
+    return {"generation": score_task(examples, results), "prose": measure_prose(generator, articles)}
 
 
 def main() -> None:
@@ -47,7 +64,7 @@ def main() -> None:
         name: kept(folder / "scores", name, partial(train_and_score, folder, changes, articles))
         for name, changes in BRANCHES.items()
     }
-    distilled = kept(folder / "scores", STAGE, partial(score_stage, folder, STAGE, {}, articles))
+    distilled = kept(folder / "scores", STAGE, partial(score_model, folder, {}, articles))
     gains = {f"gain over {name}": subtract_scores(distilled, figures[name]) for name in BRANCHES}
     write_result("nextflow-text-mixture", figures | {"distilled-text": distilled} | gains, PACKAGES)
 

@@ -26,7 +26,7 @@ from nextscale.model.scales import square
 from nextscale.model.transformer.config import ExtraInput, Passes, TransformerConfig
 from nextscale.model.transformer.loading.backbone import start_images
 from nextscale.model.transformer.model import NextScaleTransformer
-from nextscale.model.transformer.sequence.layout import ImagePart, PackedBatch, TextPart, pack
+from nextscale.model.transformer.sequence.layout import ImagePart, PackedBatch, Part, TextPart, pack
 
 WIDTHS = (576, 896, 1536, 3584)
 STEPS = (1, 10, 50, 200)
@@ -128,7 +128,7 @@ def _make_pack(model: NextScaleTransformer, seed: int) -> PackedBatch:
     def text(loss: bool) -> TextPart:
         return TextPart(rng.integers(1, 16, size=6), loss)
 
-    edit = [image(False), text(False), image(True)]
+    edit: list[Part] = [image(False), text(False), image(True)]
     return pack([[image(False), text(True)], edit, [text(False), image(True)]], model.config)
 
 

@@ -51,7 +51,7 @@ class Teacher:
         expected_XE = torch.cat(
             [
                 (part @ head_VE.T).float().softmax(-1).to(head_VE.dtype) @ head_VE
-                for part in hidden_XE.split(max(1, MAX_LOGITS // len(head_VE)))
+                for part in torch.split(hidden_XE, max(1, MAX_LOGITS // len(head_VE)))
             ]
         )
         offsets_XE = head_VE[packed.targets_T[places_X].to(self._device)].float() - expected_XE
