@@ -4,7 +4,7 @@ BIN := $(VENV)/bin
 HOME_DIR ?= $(CURDIR)/.nextscale
 STAMP := $(VENV)/.installed
 # A distribution's Python is built with optimisations, pyenv's is not. torch.compile needs its headers.
-SYSTEM_PYTHON := $(patsubst /usr/include/%/Python.h,/usr/bin/%,$(wildcard /usr/include/python3.1[123]/Python.h))
+SYSTEM_PYTHON := $(patsubst /usr/include/%/Python.h,/usr/bin/%,$(wildcard /usr/include/python3.14/Python.h))
 # PYTHON on the command line replaces an environment that has another. A variable of the shell does not.
 SETUP := -BEs -m bootstrap --venv '$(VENV)' --torch '$(TORCH)' --torch-if-new '$(UV_TORCH_BACKEND)' \
   $(if $(filter command,$(origin PYTHON)),--python,--python-if-new) '$(PYTHON)' --prefer $(SYSTEM_PYTHON)
@@ -16,10 +16,10 @@ setup: $(STAMP)  ## install the versions in requirements.lock; optional: TORCH=c
 
 # Any Python from 3.6 on can run bootstrap/, which then chooses the environment's Python.
 $(STAMP): requirements.lock pyproject.toml
-	@for python in $(SYSTEM_PYTHON) python3 python3.13 python3.12 python3.11 python '$(PYTHON)'; do \
+	@for python in $(SYSTEM_PYTHON) python3 python3.14 python '$(PYTHON)'; do \
 	  if "$$python" -BEs -c 'import bootstrap.commands' 2>/dev/null; then exec "$$python" $(SETUP); fi; done; \
-	if command -v uv >/dev/null; then exec uv run --no-project --python '>=3.11,<3.14' python $(SETUP); fi; \
-	echo "No Python was found. Install Python 3.11 to 3.13 (apt install python3-pip), or uv: https://docs.astral.sh/uv" >&2; \
+	if command -v uv >/dev/null; then exec uv run --no-project --python 3.14 python $(SETUP); fi; \
+	echo "No Python was found. Install Python 3 with pip (apt install python3-pip), or uv: https://docs.astral.sh/uv" >&2; \
 	exit 1
 
 # The stamp does not count if the environment is broken, or if TORCH or PYTHON asks for a change.
@@ -76,7 +76,7 @@ bench: setup  ## run every benchmark; one that needs arguments only prints its u
 	  $(BIN)/python -m $$script || test $$? = 2 || exit 1; done
 
 lock:  ## update requirements.lock after changing dependencies in pyproject.toml
-	$(UV) pip compile --quiet pyproject.toml --all-extras --universal --python-version 3.11 \
+	$(UV) pip compile --quiet pyproject.toml --all-extras --universal --python-version 3.14 \
 	  --generate-hashes --no-emit-index-url --no-annotate --no-header --output-file requirements.lock
 
 record-release: setup  ## at a release: record what later versions must keep; see CONTRIBUTING.md

@@ -11,8 +11,8 @@ from typing import Iterator, NamedTuple
 
 from bootstrap.commands import SetupError, capture
 
-SUPPORTED_VERSIONS = ("3.11", "3.12", "3.13")
-_SUPPORTED = f"{SUPPORTED_VERSIONS[0]} to {SUPPORTED_VERSIONS[-1]}"
+SUPPORTED_VERSION = "3.14"
+"""The only supported Python. Ray and onnxruntime have no builds for a later one."""
 _VERSION = re.compile(r"\d+\.\d+(\.\d+)?")
 
 # Any Python can run this, even Python 2. pyenv leaves out the listed modules if their libraries are missing.
@@ -94,7 +94,7 @@ def satisfies_request(python: Python, request: str) -> bool:
 
 def list_pythons(preferred: "list[str]") -> Iterator[Python]:
     """Yield the interpreters that run: the preferred ones, those on the PATH, and then pyenv's others."""
-    names = ["python3", *(f"python{version}" for version in reversed(SUPPORTED_VERSIONS)), "python"]
+    names = ["python3", f"python{SUPPORTED_VERSION}", "python"]
     on_path = [shutil.which(name, path=folder) for name in names for folder in os.get_exec_path()]
     pyenv = Path(os.environ.get("PYENV_ROOT") or os.path.expanduser("~/.pyenv"))
     of_pyenv = sorted(map(str, pyenv.glob("versions/3.1*/bin/python3")), reverse=True)
@@ -112,14 +112,15 @@ def choose_python(uv: str, request: str, preferred: "list[str]") -> Python:
         if not find_flaw(python):
             return python
     # uv would otherwise return an interpreter that has just been rejected.
-    fetched = _get_python_from_uv(uv, SUPPORTED_VERSIONS[-1], {"UV_PYTHON_PREFERENCE": "only-managed"})
+    fetched = _get_python_from_uv(uv, SUPPORTED_VERSION, {"UV_PYTHON_PREFERENCE": "only-managed"})
     if fetched and not find_flaw(fetched):
         return fetched
     first = next(list_pythons(preferred), None)
     found = f" ({first.executable} {find_flaw(first)})" if first else ""
     raise SetupError(
-        f"nextscale needs Python {_SUPPORTED}, but this machine has none that suits{found}, and uv could not "
-        "download one. Install one with your package manager or conda, and run `make setup PYTHON=its/path`."
+        f"nextscale needs Python {SUPPORTED_VERSION}, but this machine has none that suits{found}, and uv "
+        "could not download one. Install one with your package manager or conda, and run "
+        "`make setup PYTHON=its/path`."
     )
 
 
@@ -131,7 +132,7 @@ def _get_python_from_uv(uv: str, request: str, variables: "dict[str, str]") -> "
 
 
 def _is_supported(version: str) -> bool:
-    return ".".join(version.split(".")[:2]) in SUPPORTED_VERSIONS
+    return ".".join(version.split(".")[:2]) == SUPPORTED_VERSION
 
 
 def _accept(request: str, python: "Python | None") -> Python:
@@ -145,5 +146,5 @@ def _accept(request: str, python: "Python | None") -> Python:
 
 def _refuse(request: str, reason: str) -> SetupError:
     return SetupError(
-        f"PYTHON={request} {reason}. Name a standard Python {_SUPPORTED}, or leave PYTHON unset."
+        f"PYTHON={request} {reason}. Name a standard Python {SUPPORTED_VERSION}, or leave PYTHON unset."
     )

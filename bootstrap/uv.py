@@ -9,7 +9,7 @@ from typing import Iterator
 from bootstrap.commands import SetupError, capture
 from bootstrap.pythons import list_pythons
 
-UV_VERSION = "0.13.15"
+UV_VERSION = "0.14.1"
 
 
 def provide_uv(venv: Path) -> str:

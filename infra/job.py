@@ -9,7 +9,7 @@ from __future__ import annotations
 import importlib
 from collections.abc import Callable, Iterable
 from functools import partial
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 from pydantic import BaseModel, ConfigDict, Field, field_serializer
 
@@ -19,8 +19,6 @@ from nextscale.infra.outputs.catalogue import CATALOGUE, SOURCE_CHANGED, Counts
 from nextscale.infra.outputs.document import REDACTED
 from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, read_table
 from nextscale.infra.reporter import Reporter
-
-S = TypeVar("S", bound=BaseModel)
 
 
 class Resources(BaseModel):
@@ -47,7 +45,7 @@ class Sharing(BaseModel):
     """Whether even small tars and small datasets are shared."""
 
 
-class JobSpec(BaseModel, Generic[S]):
+class JobSpec[S: BaseModel](BaseModel):
     """The complete description of one run of a job: its inputs, settings, output folder and resources.
 
     `inputs` maps the name of each upstream asset to its finished output folders, in order. `settings` is the

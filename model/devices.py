@@ -49,7 +49,7 @@ def _parse_device(name: str | torch.device) -> torch.device | None:
     try:
         with warnings.catch_warnings(action="ignore"):  # torch warns about former device types.
             device = torch.device(name)
-    except (RuntimeError, TypeError, ValueError):
+    except RuntimeError, TypeError, ValueError:
         return None
     # torch stores the index in a byte, so it would read `cuda:256` as `cuda:0`.
     return None if isinstance(name, str) and str(device) != name else device

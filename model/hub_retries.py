@@ -7,9 +7,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
-from typing import Any, TypeVar
-
-T = TypeVar("T")
+from typing import Any
 
 _PAUSES = (1, 2, 4, 8, 8)
 """The seconds before each further attempt, unless the hub asks for another pause."""
@@ -17,7 +15,7 @@ _QUERY_PATIENCE = 3
 """The timeout of a query, as a multiple of the download timeout. A mirror may first have to ask the hub."""
 
 
-def retry_hub_call(call: Callable[[], T], *, has_fallback: bool = False) -> T:
+def retry_hub_call[T](call: Callable[[], T], *, has_fallback: bool = False) -> T:
     """Call a function of huggingface_hub, and repeat it after a passing failure.
 
     Args:
@@ -56,7 +54,7 @@ def _choose_pause(error: BaseException | None, usual: float) -> float | None:
     return None
 
 
-def _call_with_timeout(call: Callable[[], T]) -> T:
+def _call_with_timeout[T](call: Callable[[], T]) -> T:
     from huggingface_hub import get_session
 
     # huggingface_hub replaces its session after some errors.
@@ -66,10 +64,13 @@ def _call_with_timeout(call: Callable[[], T]) -> T:
 
 
 def _limit_wait(request: Any) -> None:
-    """Give a query about a model a timeout, if it has none."""
+    """Give a query about a model a timeout if it has none, and limit the wait for any connection."""
     from huggingface_hub import constants
 
     limits = request.extensions.get("timeout", {})
     if request.method == "GET" and "/api/models/" in request.url.path and limits.get("read") is None:
         seconds = constants.HF_HUB_DOWNLOAD_TIMEOUT
         request.extensions["timeout"] = limits | {"connect": seconds, "read": _QUERY_PATIENCE * seconds}
+    elif (limits.get("connect") or 0) > constants.HF_HUB_DOWNLOAD_TIMEOUT:
+        # A huge HF_HUB_ETAG_TIMEOUT would overflow the system's timer.
+        request.extensions["timeout"] = limits | {"connect": constants.HF_HUB_DOWNLOAD_TIMEOUT}

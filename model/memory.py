@@ -165,10 +165,12 @@ class KnownShapes(TorchDispatchMode):
         return _make_empty_like(_RESULTS[key])
 
 
-def _make_cache_key(value: Any) -> Hashable:
+def _make_cache_key(value: Any) -> tuple[Any, ...]:
     if isinstance(value, Tensor):
         return value.shape, value.stride(), value.dtype
-    return tuple(map(_make_cache_key, value)) if isinstance(value, list | tuple) else (type(value), value)
+    if isinstance(value, list | tuple):
+        return tuple(map(_make_cache_key, value))
+    return type(value), value
 
 
 def _make_empty_like(value: Any) -> Any:

@@ -51,7 +51,7 @@ def _download(name):
 def _why_missing(name):
     try:
         _download(name)
-    except (UnavailableError, LocalEntryNotFoundError):
+    except UnavailableError, LocalEntryNotFoundError:
         online = os.environ | {"HF_HUB_OFFLINE": os.environ["NEXTSCALE_TESTS_OFFLINE"]}
         code = f"import runpy; runpy.run_path({__file__!r})['_download']({name!r})"
         for _ in range(3):  # a download can break off

@@ -131,7 +131,8 @@ GUARDS = {
         "_softmax_backward_data": "test_gradients_are_those_of_the_plain_functions"
     },
     "pipelines/api/host_process.py": {
-        "_get_running_loop _set_running_loop": "test_the_notebook_runs_in_a_kernel_also_after_an_interrupt"
+        "_get_running_loop _set_running_loop": "test_the_notebook_runs_in_a_kernel_also_after_an_interrupt",
+        "_enter_task _leave_task": "test_a_run_neither_minds_nor_changes_the_state_of_its_process",
     },
 }
 """For each source file, the test that guards some names. A module stands for all names in it, and the

@@ -14,9 +14,8 @@ from functools import cache
 from pathlib import Path
 
 import pytest
-import yaml
 
-from bootstrap.pythons import SUPPORTED_VERSIONS
+from bootstrap.pythons import SUPPORTED_VERSION
 from bootstrap.torch_builds import DRIVER_FILE
 from bootstrap.uv import UV_VERSION
 from tests.stand_in_indexes import stand_in_indexes, wheel, with_hashes_of
@@ -303,7 +302,7 @@ def test_a_named_build_never_falls_back_and_a_failed_run_decides_nothing(checkou
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize("version", [(3, 9, 18), (3, 14, 0)])
+@pytest.mark.parametrize("version", [(3, 9, 18), (3, 15, 0)])
 def test_an_unsupported_python_is_neither_chosen_nor_requested(checkout, programs, version):
     venv.create(checkout.folder / "other", symlinks=True)
     write_program(programs / "python3", f'exec "{pretend_version(checkout.folder / "other", version)}" "$@"')
@@ -313,32 +312,32 @@ def test_an_unsupported_python_is_neither_chosen_nor_requested(checkout, program
     message = checkout.make().stderr.splitlines()[0]
     assert f"is Python {'.'.join(map(str, version))})" in message
     assert "make setup PYTHON=" in message
-    assert set(re.findall(r"cpython-(3\.\d+)", " ".join(checkout.requests))) == {"3.13"}
+    assert set(re.findall(r"cpython-(3\.\d+)", " ".join(checkout.requests))) == {"3.14"}
 
-    write_program(programs / "python3.13", "echo pyenv: python3.13: command not found >&2; exit 127")
-    write_program(programs / "python3.12", f'exec "{sys.executable}" "$@"')
+    write_program(programs / "python3.14", "echo pyenv: python3.14: command not found >&2; exit 127")
+    write_program(programs / "python", f'exec "{sys.executable}" "$@"')
     assert checkout.after() == installed("", CUDA_13)
     assert checkout.run("import sys; print(sys.version)") == sys.version
 
 
-def test_a_dry_run_keeps_the_upper_limit_of_python_and_changes_nothing(checkout):
+def test_a_dry_run_names_the_supported_python_and_changes_nothing(checkout):
     before = sorted(checkout.folder.rglob("*"))
     checkout.python = []
     shown = checkout.make("--dry-run", "SYSTEM_PYTHON=").stdout
-    assert re.findall(r"'(>=.*?)'", shown) == [">=3.11,<3.14"]
+    assert re.findall(r"--no-project --python (\S+)", shown) == [SUPPORTED_VERSION]
     assert (sorted(checkout.folder.rglob("*")), checkout.requests) == (before, [])
 
 
 @pytest.mark.parametrize(
     ("python", "reason"),
-    [("other/bin/python3", "is Python 3.14.0"), ("3.10", "is not supported"), ("no/python", "was not found")],
+    [("other/bin/python3", "is Python 3.15.0"), ("3.10", "is not supported"), ("no/python", "was not found")],
 )
 def test_a_named_python_that_does_not_suit_is_refused_in_one_line(checkout, python, reason):
     venv.create(checkout.folder / "other", symlinks=True)
-    pretend_version(checkout.folder / "other", (3, 14, 0))
+    pretend_version(checkout.folder / "other", (3, 15, 0))
     refusal, from_make = checkout.make(f"PYTHON={python}").stderr.splitlines()
     assert refusal.startswith(f"PYTHON={python} {reason}")
-    assert "3.11 to 3.13" in refusal
+    assert "standard Python 3.14" in refusal
     assert from_make.startswith("make: ***")
     assert not (checkout.folder / ".venv").exists()
 
@@ -355,7 +354,7 @@ def move_checkout(checkout):
 
 BREAKAGES = {
     "does not run": remove_interpreter,
-    "is Python 3.14.0": lambda checkout: pretend_version(checkout.folder / ".venv", (3, 14, 0)),
+    "is Python 3.15.0": lambda checkout: pretend_version(checkout.folder / ".venv", (3, 15, 0)),
     "was not made for Python": lambda checkout: checkout.site.parent.rename(
         checkout.site.parents[1] / "python3.10"
     ),
@@ -381,8 +380,7 @@ def test_a_broken_environment_is_replaced_and_keeps_its_build(checkout, reason):
 def test_only_the_command_line_asks_an_environment_for_another_python(checkout):
     checkout.after()
     checkout.python = []
-    own = "{}.{}".format(*sys.version_info)
-    other = next(version for version in SUPPORTED_VERSIONS if version != own)
+    own, other = SUPPORTED_VERSION, f"{SUPPORTED_VERSION}.{sys.version_info.micro + 1}"
     assert checkout.make("--question", f"PYTHON={own}").returncode == 0
     assert checkout.make("--question", f"PYTHON={other}").returncode == 1
     checkout.variables["PYTHON"] = "python2"
@@ -467,8 +465,9 @@ def test_a_second_setup_waits_for_the_first(checkout):
 
 def test_the_image_and_the_workflow_use_the_versions_of_the_setup():
     assert f"uv=={UV_VERSION}\n" in (ROOT / "infra/deploy/Dockerfile").read_text()
-    workflow = yaml.safe_load((ROOT / ".github/workflows/ci.yml").read_text())
-    assert workflow["jobs"]["pythons"]["strategy"]["matrix"]["python"] == list(SUPPORTED_VERSIONS)
+    assert (ROOT / ".python-version").read_text() == f"{SUPPORTED_VERSION}\n"
+    for file in ("infra/deploy/Dockerfile", ".github/workflows/ci.yml"):
+        assert f" python:{SUPPORTED_VERSION}-slim" in (ROOT / file).read_text()
 
 
 def test_the_setup_has_the_syntax_of_python_3_6():

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from tests.tiers import PARTS, REFUSALS_VARIABLE, STANDARD_LIBRARY, find_part
+from tests.tiers import PARTS, REFUSALS_VARIABLE, find_part
 
 ROOT = Path(__file__).parents[1]
 
@@ -111,15 +111,6 @@ def test_every_prefix_of_a_part_has_tests():
         assert [prefix for prefix in prefixes if not any(path.startswith(prefix) for path in paths)] == []
 
 
-def test_the_newest_python_runs_the_tests_of_the_standard_library_and_no_others():
-    command = [sys.executable, "-m", "pytest", "-q", "--collect-only", "--noconftest", "-p", "tests.tiers"]
-    files = [one.relative_to(ROOT / "tests").as_posix() for one in (ROOT / "tests").rglob("test_*.py")]
-    assert [one for one in STANDARD_LIBRARY if not any(file.startswith(one) for file in files)] == []
-    others = [f"--ignore=tests/{one}" for one in files if one not in ("test_setup.py", "test_platforms.py")]
-    done = subprocess.run([*command, "--part=stdlib", *others], cwd=ROOT, capture_output=True, text=True)
-    assert set(re.findall(r"(?m)^tests/(\S+)::", done.stdout)) == {"test_setup.py"}
-
-
 @pytest.mark.parametrize("failing", ["", "test"])
 def test_ci_prints_the_share_of_each_step_also_if_one_fails(tmp_path, failing):
     shutil.copytree(ROOT / ".ci", tmp_path / ".ci")
@@ -128,7 +119,7 @@ def test_ci_prints_the_share_of_each_step_also_if_one_fails(tmp_path, failing):
         (tmp_path / program).chmod(0o755)
     environment = {"PATH": f"{tmp_path}{os.pathsep}{os.environ['PATH']}"}
     done = subprocess.run([tmp_path / ".ci/run"], env=environment, capture_output=True, text=True)
-    steps = ["setup", "lint", "quick", *(() if failing else ("newest", "core", "kill"))]
+    steps = ["setup", "lint", "quick", *(() if failing else ("core", "kill"))]
     assert re.findall(r"(?m)^(\w+) +\d+ +\d+%$", done.stdout) == steps
     assert "of the budget of 45 minutes" in done.stdout
     assert (done.returncode, done.stderr) == ((1, "The step quick failed.\n") if failing else (0, ""))

@@ -48,25 +48,6 @@ PARTS = {
 """A test belongs to the first part that has a prefix of its path below `tests/`. Slow parts come first.
 Split a part if its chaos tests take more than 15 minutes on two idle cores."""
 
-STANDARD_LIBRARY = (
-    "infra/",
-    "jobs/common/formats/",
-    "jobs/common/recipe/",
-    "jobs/common/vlm/",
-    "jobs/generate/serve/",
-    "jobs/ingest/",
-    "pipelines/test_smoke",
-    "releases/test_fingerprints",
-    "releases/test_interface",
-    "test_foreign_internals",
-    "test_setup",
-)
-"""The prefixes of the selection `stdlib`, which CI repeats on the newest Python.
-
-These tests depend on how the standard library parses archives, markup and addresses, imports modules, formats
-values and runs processes. `test_smoke` adds one short run of the pipeline.
-"""
-
 REFUSALS_VARIABLE = "TESTS_REFUSALS"
 """Set while a quick test runs. It names the file in which any process records a refused program."""
 
@@ -87,7 +68,7 @@ def find_tier(item):
 
 def pytest_addoption(parser):
     parser.addoption(
-        "--part", choices=["core", "stdlib", *PARTS], action="append", default=[], help="run only these parts"
+        "--part", choices=["core", *PARTS], action="append", default=[], help="run only these parts"
     )
 
 
@@ -99,9 +80,6 @@ def pytest_ignore_collect(collection_path, config):
     if parts and find_part(collection_path) not in parts:
         return True
     if "core" in config.option.part and b"mark.core" not in collection_path.read_bytes():
-        return True
-    path = Path(os.path.relpath(collection_path, TESTS)).as_posix()
-    if "stdlib" in config.option.part and not path.startswith(STANDARD_LIBRARY):
         return True
     return None
 

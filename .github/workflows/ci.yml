@@ -27,7 +27,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        include: # The job `pythons` covers the step `newest`, and the integration tests cover `core`.
+        include: # The integration tests cover the step `core`.
           - { step: lint }
           - { step: quick }
           - { step: kill }
@@ -38,7 +38,7 @@ jobs:
           - { step: integration, parts: curation tokens model rest }
     # Debian has Chromium as a package. Ubuntu has it only as a snap, which cannot read the tests' folders.
     container: &debian
-      image: debian:bookworm
+      image: python:3.14-slim-bookworm
       # The tests need a process that reaps orphans, and Ray needs shared memory.
       options: --init --shm-size 4g
       volumes:
@@ -50,7 +50,7 @@ jobs:
         run: |
           find /unused -mindepth 2 -delete
           apt-get update -qq
-          apt-get install -y -qq --no-install-recommends ca-certificates g++ git make procps python3-dev python3-pip zstd
+          apt-get install -y -qq --no-install-recommends ca-certificates g++ git make procps zstd
           git config --global --add safe.directory "$GITHUB_WORKSPACE"
       - uses: actions/checkout@v5
       # `make setup` replaces a restored environment whose Python is gone. The CUDA build is too large to cache.
@@ -68,23 +68,6 @@ jobs:
           name: durations-${{ matrix.step }}-${{ strategy.job-index }}
           path: build/durations
 
-  pythons:
-    runs-on: ubuntu-24.04
-    timeout-minutes: 45
-    env:
-      TORCH: "" # as for a new user, `make setup` chooses the build
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.11", "3.12", "3.13"]
-    steps:
-      - uses: actions/checkout@v5
-      - uses: actions/setup-python@v6
-        with:
-          python-version: ${{ matrix.python }}
-          check-latest: true # the newest patch release, not the one in the runner's image
-      - run: make test PYTHON="$(command -v python)"
-
   macos:
     runs-on: macos-15 # Apple silicon
     timeout-minutes: 45
@@ -94,7 +77,7 @@ jobs:
       - uses: actions/checkout@v5
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.11"
+          python-version-file: .python-version
       - run: make test PYTHON="$(command -v python)"
 
   chaos:

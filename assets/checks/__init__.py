@@ -19,7 +19,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Protocol, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol
 
 import numpy as np
 import numpy.typing as npt
@@ -46,7 +46,6 @@ from nextscale.jobs.ingest.sources.shards import SHARDS, Shard, read_shards
 if TYPE_CHECKING:
     from nextscale.jobs.common.recipe import Recipe
 
-T = TypeVar("T")
 Row = dict[str, Any]
 
 DECODED = 64
@@ -143,7 +142,7 @@ class Published:
             yield from ((path, one.name, json.loads(tar.read(one))) for one in tar.members if one.is_document)
 
 
-def spread(items: Sequence[T], number: int) -> Sequence[T]:
+def spread[T](items: Sequence[T], number: int) -> Sequence[T]:
     """Return at most `number` evenly spaced items, starting with the first."""
     return items[:: max(1, -(-len(items) // number))]
 

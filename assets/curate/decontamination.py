@@ -26,7 +26,7 @@ def with_indexes(recipe: Recipe, curated: list[JobAsset]) -> list[JobAsset]:
     for asset in curated:
         name, family = score_name(asset.key), asset.key.partition("/")[0]
         if name and (compared := recipe._compared_with(recipe._scores_of(family)[name])):
-            own = {one.key: one for one in map(_index, compared, compared.values())}
+            own = {one.key: one for one in map(_index, compared, compared.values(), strict=True)}
             indexes |= own
             asset = replace(
                 asset,

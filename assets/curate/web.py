@@ -63,7 +63,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             "web/filtered",
             "curate.web.filter",
             ("web/scored", *(one.key for one in scores)),
-            PageFilterSettings(**dict(curation) | {"scores": bounds_of(scorers)}),
+            PageFilterSettings(**{**dict(curation), "scores": bounds_of(scorers)}),
             "Pages that pass every threshold and are not duplicates, without their icons, logos and banners.",
             (UNIQUE_IDS, thresholds_hold(RULES, "filters")),
             only_decides=True,

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 from pydantic import BaseModel
 
@@ -31,8 +31,6 @@ from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.vlm.settings import SPEED_ONLY
 
 GROUP = "benchmarks"
-
-_S = TypeVar("_S", bound=BaseModel)
 
 
 def prompt_assets(recipe: Recipe) -> list[JobAsset]:
@@ -79,7 +77,7 @@ def _prompt_settings(benchmark: Benchmark | EditCanvas | PluginBenchmark) -> Bas
     return _copy_fields(PluginPromptSettings, benchmark, plugin=_copy_fields(Plugin, benchmark))
 
 
-def _copy_fields(kind: type[_S], whole: BaseModel, **more: Any) -> _S:
+def _copy_fields[S: BaseModel](kind: type[S], whole: BaseModel, **more: Any) -> S:
     """Build a settings object of type `kind` from the same-named fields of `whole`, and from `more`."""
     return kind(**{name: value for name, value in whole if name in kind.model_fields}, **more)
 

@@ -106,7 +106,7 @@ def _connect(
         return connection
     if not find_dagster_folder(Path(file)):
         return None
-    connection = _Connection(file, **options | {"check_same_thread": False})
+    connection = _Connection(file, **{**options, "check_same_thread": False})
     connection.file = file
     # Dagster turns the log on only after it has created a run's tables, and waits for the disk after each.
     if not Path(file).stat().st_size:

@@ -18,7 +18,7 @@ from nextscale.assets.execution.dagster_internals import ConvertedType
 def _parse_float(value: Any) -> float:
     try:
         number = math.nan if isinstance(value, bool) else float(value)
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         number = math.nan
     if not math.isfinite(number):
         raise ValueError(f"{value!r} is not a finite number. Write one such as 0.5, 200 or 1e-4")

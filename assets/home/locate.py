@@ -266,9 +266,7 @@ class Locator:
             return self._locate_corrected(place, hashes)
         if not asset.earlier_versions or asset.key in self.project.rebuild:
             return place
-        # Before Python 3.12, all threads share one lock for the cached property `manifest`. Remote folders
-        # bypass it, because `find` has its own cache for them.
-        if find(folder) if storage.is_remote(folder) else place.manifest:
+        if place.manifest:
             return place
         # Return a copy that has not cached the missing manifest, because the caller may be about to build the
         # output.

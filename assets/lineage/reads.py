@@ -68,7 +68,7 @@ class Reading:
         """Return the numbers of the packs that the training read at least once."""
         # The first epoch may be only the rest of one, so the second can add packs.
         orders = [order_P for _, order_P in islice(self._iter_epochs(), 2)]
-        return [self.numbers[at] for at in np.unique(np.concatenate(orders))] if orders else []
+        return [self.numbers[at] for at in np.unique(np.concatenate(orders)).tolist()] if orders else []
 
     def _iter_epochs(self) -> Iterator[tuple[int, npt.NDArray[np.int64]]]:
         """Yield the number of packs that were read before each epoch, and the indices that it read."""

@@ -164,7 +164,7 @@ def compare(
             "variety": (1 - images_SD @ images_SD.T).sum()[None] / (SEEDS * (SEEDS - 1)),
         }
 
-    sides = [list(map(score, images_PSD, flowers)) for images_PSD in (before_PSD, after_PSD)]
+    sides = [list(map(score, images_PSD, flowers, strict=False)) for images_PSD in (before_PSD, after_PSD)]
     changes = {
         name: measure_change(*(torch.cat([one[name] for one in side]).double().numpy() for side in sides))
         for name in sides[0][0]

@@ -100,10 +100,10 @@ class Trainer:
         decoded_BCHW, true_BCHW = self.decoder(batch[0]), batch[1]
         fake, real = self._extract_features(decoded_BCHW), self._extract_features(true_BCHW)
         losses: dict[str, Any] = {"pixels": l1_loss(decoded_BCHW, true_BCHW)}
-        losses["features"] = sum(map(mse_loss, fake, real)) / 2
+        losses["features"] = sum(map(mse_loss, fake, real, strict=False)) / 2
         if is_adversarial:
             losses["adversarial"] = _ADVERSARIAL_WEIGHT * self._compute_hinge_loss(fake, 1)
-        sum(losses.values()).backward(inputs=list(self.decoder.parameters()))
+        torch.autograd.backward(torch.as_tensor(sum(losses.values())), inputs=list(self.decoder.parameters()))
         if is_adversarial:
             fake = [one_BCHW.detach() for one_BCHW in fake]
             losses["discriminators"] = self._compute_hinge_loss(real, 1) + self._compute_hinge_loss(fake, -1)

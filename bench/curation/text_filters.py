@@ -118,7 +118,7 @@ def language(captions: Sequence[str], paragraphs: Sequence[str], foreign: Sequen
     scores = {name: np.array([score for score, _ in identify(texts)]) for name, texts in groups.items()}
     rejected = {
         f"rejected at {limit}": {name: int((values < limit).sum()) for name, values in scores.items()}
-        for limit in (0.5, 0.1, Language.limits().min, 0.001)
+        for limit in (0.5, 0.1, Language.limits().min or 0, 0.001)
     }
     return rejected | {"texts": {name: len(texts) for name, texts in groups.items()}}
 
@@ -183,7 +183,7 @@ def overlap_of_images(paths: Sequence[Path]) -> dict[str, Any]:
         rows = np.flatnonzero(np.arange(len(known)) // 2 != number)
         others = Looks(known.hashes_N[rows], known.colours_NC[rows], known.luminance_NL[rows])
         if (row := find_original(others, known, 2 * number, distance)) is not None:
-            rejected[path.name] = paths[rows[row] // 2].name
+            rejected[path.name] = paths[int(rows[row]) // 2].name
     return {
         "all": len(images),
         "large": int(is_large.sum()),

@@ -26,7 +26,6 @@ from bench.nextflow.study import LANGUAGE_MODEL, SCHEDULE, SIDE, STAGES, list_br
 from bench.quality.scenes import PACKAGES, share
 from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.jobs.common.charts.sheets import contact_sheet
-from nextscale.jobs.common.models.load import load_transformer
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.evaluate.tasks.solve import solve_examples
 from nextscale.jobs.generate.generator import Ask, Generator
@@ -100,11 +99,11 @@ def read_articles(path: Path) -> list[list[int]]:
 
 
 def load_generator(folder: Path, stage: str, changes: dict[str, Any] | None = None) -> Generator:
-    """Load a stage's model in bf16, from the main branch or from the branch with these changes."""
+    """Load a stage's model, from the main branch or from the branch with these changes."""
     project = open_project(folder, changes)
     (model,), (tokenizer,) = (project.folders(key) for key in (f"training/{stage}", "tokenizer/decoder"))
     level = Level(schedule=SCHEDULE, cell=8)
-    return Generator.load(model, tokenizer, level, LANGUAGE_MODEL, dtype=torch.bfloat16)
+    return Generator.load(model, tokenizer, level, LANGUAGE_MODEL)
 
 
 @torch.no_grad()
@@ -118,7 +117,7 @@ def score_language_model(articles: Sequence[list[int]]) -> dict[str, Any]:
 @torch.no_grad()
 def measure_prose(generator: Generator, articles: Sequence[list[int]]) -> float:
     """Return a model's loss on the articles in nats per token, with one softmax over words and codes."""
-    model, losses = load_transformer(generator.where), []  # in fp32, like the language model
+    model, losses = generator.transformer, []
     for ids in articles:
         losses += model(pack([[TextPart(ids)]], model.config)).losses_P[: len(ids) - 1].tolist()
     return round(fmean(losses), 4)
@@ -137,7 +136,7 @@ def score_stage(
     if stage == STAGES[-1]:
         subjects = tasks["subjects"]
         others = [*subjects[1:], subjects[0]]
-        tasks["subjects, wrong reference"] = list(map(Example.with_image_of, subjects, others))
+        tasks["subjects, wrong reference"] = list(map(Example.with_image_of, subjects, others, strict=True))
         scores["answers"] = {question: _answer(generator, question) for question in _QUESTIONS}
     for name, examples in tasks.items():
         scores[name] = score_task(examples, solve_examples(generator, examples, SAMPLING))

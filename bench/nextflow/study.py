@@ -21,7 +21,7 @@ from bench.nextflow.shapes import write_dataset
 
 LANGUAGE_MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 SIDE, SCHEDULE = 32, [1, 2, 3, 4]
-STEPS = {"alignment": 30, "pretrain_small": 15, "pretrain_large": 500, "continued": 50, "sft": 280}
+STEPS = {"alignment": 30, "pretrain_small": 10, "pretrain_large": 340, "continued": 30, "sft": 400}
 STAGES = [*STEPS, "rl"]
 
 _FILTERS = {"min_side": SIDE, "min_entropy": 0, "min_sharpness": 0, "max_border": 1, "max_frame": 1}
@@ -55,9 +55,9 @@ _DATA: dict[str, Any] = {
 _SIZES: dict[str, Any] = {
     "levels.small.schedule": [1, 2, 3],
     "levels.large.schedule": SCHEDULE,
-    "replay.texts.count": 768,
+    "replay.texts.count": 640,
     "replay.texts.tokens": 64,
-    "reinforcement.steps": 40,
+    "reinforcement.steps": 30,
     "reinforcement.learning_rate": 5e-4,
     "reinforcement.prompts.captions": 200,
     "reinforcement.threads": 1,

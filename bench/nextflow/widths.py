@@ -57,7 +57,7 @@ def build_model(
     sizes = {"hidden": width, "layers": 1, "heads": 2, "kv_heads": 1, "head_channels": 32, "intermediate": 64}
     vocabulary = {"text_vocabulary": _WORDS, "codebook_size": _CODES, "codebook_width": 4, "end_id": 0}
     options: dict[str, Any] = {"extra_inputs": extra_inputs, "passes": passes, "width_scaled": width_scaled}
-    model = NextScaleTransformer(TransformerConfig(**sizes | vocabulary | options, tie_embeddings=True))
+    model = NextScaleTransformer(TransformerConfig(**{**sizes, **vocabulary, **options}, tie_embeddings=True))
     nn.init.normal_(model.lm_head.weight, std=_WORD_SIZE)
     start_images(model, torch.randn(_CODES, 4))
     return model
@@ -67,7 +67,6 @@ def measure_training(
     model: NextScaleTransformer,
     training: Training,
     steps: Collection[int],
-    dtype: torch.dtype = torch.float32,
 ) -> dict[int, dict[str, Any]]:
     """Train a model, and return the outputs and the updates of its layers for images after each of `steps`.
 
@@ -78,7 +77,7 @@ def measure_training(
         weight.requires_grad_(True)
     rate = training.rate or training.new_rate
     options: dict[str, Any] = {"embedding_rate": 0, "optimizer": training.optimizer}
-    engine = start_engine(model, ALONE, None, 0.05, 1, dtype, training.new_rate / rate, **options)
+    engine = start_engine(model, ALONE, None, 0.05, 1, torch.float32, training.new_rate / rate, **options)
     probe, found = _make_pack(model, 0), {}
     for step in range(1, max(steps) + 1):
         before = {name: one.detach().clone() for name, one in model.new_parameters().items() if step in steps}
@@ -140,7 +139,7 @@ def main() -> None:
     for name, is_scaled in runs:
         for width in WIDTHS:
             model = build_model(width, is_scaled, ("position", "neighbours", "source", "prompt"), passes=4)
-            found = measure_training(model, TRAININGS[name], STEPS, torch.bfloat16)
+            found = measure_training(model, TRAININGS[name], STEPS if is_scaled else STEPS[:-1])
             figures.setdefault(name if is_scaled else f"{name}, unscaled", {})[width] = found
             print(name, is_scaled, width, {step: one["shared"] for step, one in found.items()}, flush=True)
     write_result("nextflow-widths", figures, ["torch"])

@@ -64,7 +64,7 @@ def held_out_loss(model: Peer, inputs: Tensor, labels_N: Tensor) -> float:
     """Return a model's mean held-out loss, with a fixed seed so that every model gets the same noise."""
     with torch.random.fork_rng(devices=[]):
         torch.manual_seed(0)
-        losses = map(model.eval().loss, torch.split(inputs, 50), torch.split(labels_N, 50))
+        losses = map(model.eval().loss, torch.split(inputs, 50), torch.split(labels_N, 50), strict=False)
         return round(torch.stack(list(losses)).mean().item(), 5)
 
 

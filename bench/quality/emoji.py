@@ -178,7 +178,7 @@ def measure(
         for kind, images in zip(
             KINDS, (real, model.reconstruct(real), model.sample(cases, seed)), strict=True
         ):
-            crops_ND = judge.images(map(Case.crop, cases, images))
+            crops_ND = judge.images(map(Case.crop, cases, images, strict=False))
             picked_N = prompt_agreement(crops_ND, names_PD, torch.arange(len(cases)))[1]
             row = {
                 "layout": layout,

@@ -85,8 +85,10 @@ def main() -> None:
         "edits": edits,
         "two_groups": share(drew_groups(generator, settings, seed) for seed in range(options.scenes)),
         "stories": {name: share(story[name] for story in stories) for name in stories[0]},
-        "claims": share(itertools.chain(*map(claims, told, scenes))),
-        "claims_held_against_other_scenes": share(itertools.chain(*map(claims, told, scenes[1:]))),
+        "claims": share(itertools.chain(*map(claims, told, scenes, strict=False))),
+        "claims_held_against_other_scenes": share(
+            itertools.chain(*map(claims, told, scenes[1:], strict=False))
+        ),
         "reconstructions": share(
             reconstructed(generator, sample_scene(SEED, n)) for n in range(RECONSTRUCTED)
         ),

@@ -75,7 +75,9 @@ def score_tasks(
         versions = {task.name: examples}
         if with_controls and list_images([*examples[0].question, *examples[0].answer_start]):
             others = [*examples[1:], examples[0]]
-            versions[f"{task.name}, control"] = list(map(Example.with_image_of, examples, others))
+            versions[f"{task.name}, control"] = list(
+                map(Example.with_image_of, examples, others, strict=False)
+            )
         for name, own in versions.items():
             results = solve_examples(generator, own, sampling)
             verdicts[name] = [one.check(result) for one, result in zip(own, results, strict=True)]

@@ -164,7 +164,7 @@ def _time_curation(folder: Path, count: int) -> dict[str, Any]:
     _generate_pages(folder, count)
     source, start = PageFolderSource(uri=str(folder)), time.process_time()
     shards = list_shards("web", source)
-    rows = [
+    rows: list[dict[str, Any]] = [
         measure_page(page, _ANY_SIZE) | {"shard": shard.name}
         for shard in shards
         for page in read_pages(source, shard, _ANY_SIZE)

@@ -123,7 +123,7 @@ def default_history(home: str) -> Path | None:
     folder = Path(dagster_home(home))
     try:
         keys = set(yaml.safe_load(((_shared_folder() or folder) / "dagster.yaml").read_bytes()) or ())
-    except (OSError, TypeError, yaml.YAMLError):
+    except OSError, TypeError, yaml.YAMLError:
         return None
     is_plain = keys.isdisjoint({"storage", "instance_class", "custom_instance_class_data", *_OLD_STORAGES})
     return folder / "history" if is_plain else None

@@ -14,7 +14,7 @@ from collections.abc import Callable, Container, Iterator, Mapping
 from fnmatch import fnmatch
 from functools import lru_cache
 from itertools import takewhile
-from typing import Any, TypeVar, get_args, get_origin
+from typing import Any, get_args, get_origin
 
 import yaml
 from pydantic import BaseModel, ValidationError
@@ -26,13 +26,12 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.files import held_files
 from nextscale.infra.files.text import decode_text
 
-M = TypeVar("M", bound=BaseModel)
 Key = str | int
 
 _PLACEHOLDER = re.compile(r"\{\{[ -z|~]{0,80}\}\}|\{%[ -z|~]{0,80}%\}")
 
 
-def load_yaml_model(
+def load_yaml_model[M: BaseModel](
     model: type[M],
     path: str,
     overrides: list[str] | None = None,
@@ -72,7 +71,7 @@ def load_yaml_model(
     return _validate(model, path, node, data, typed, context | more)
 
 
-def _validate(
+def _validate[M: BaseModel](
     model: type[M],
     path: str,
     node: yaml.Node | None,

@@ -1,16 +1,16 @@
 # `make image` builds the last commit as nextscale:<commit>.
 # Dagster, its proxy and all Ray nodes use this image. torch includes CUDA, and the host provides the driver.
-FROM debian:bookworm-slim
+FROM python:3.14-slim-bookworm
 
-# torch.compile needs a compiler and Python's headers. tini collects the processes that runs leave behind.
+# torch.compile needs a compiler. tini collects the processes that runs leave behind.
 # Without libibverbs and its providers, NCCL silently uses TCP between machines.
 RUN apt-get update \
  && DEBIAN_FRONTEND=noninteractive apt-get install --yes --no-install-recommends \
-    ca-certificates g++ ibverbs-providers libibverbs1 nginx openssl python3-dev python3-venv tini \
+    ca-certificates g++ ibverbs-providers libibverbs1 nginx openssl tini \
  && rm -r /var/lib/apt/lists/* \
  && useradd --uid 1000 --create-home nextscale \
  && python3 -m venv /opt/venv \
- && /opt/venv/bin/pip install --no-cache-dir uv==0.13.15
+ && /opt/venv/bin/pip install --no-cache-dir uv==0.14.1
 ENV PATH=/opt/venv/bin:/usr/sbin:/usr/bin VIRTUAL_ENV=/opt/venv UV_LINK_MODE=copy
 
 WORKDIR /opt/nextscale

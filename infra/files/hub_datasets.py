@@ -43,7 +43,7 @@ def pin(uri: str) -> str:
             f"{endpoint}/api/datasets/{name}/revision/{quote(revision, safe='')}",
             params={"expand": "sha"},
             headers=build_hf_headers(),
-            timeout=constants.HF_HUB_ETAG_TIMEOUT,
+            timeout=constants.HF_HUB_DOWNLOAD_TIMEOUT,
             retry_on_exceptions=(httpx.TimeoutException, httpx.ReadError, httpx.RemoteProtocolError),
             retry_on_status_codes=(408, 429, *range(500, 600)),
         )

@@ -25,7 +25,7 @@ from dataclasses import dataclass
 from datetime import datetime
 from functools import cache
 from pathlib import Path
-from typing import IO, Any, TypeVar, cast
+from typing import IO, Any, cast
 
 import fsspec
 
@@ -35,9 +35,6 @@ from nextscale.infra.files.full_disk import DiskFullError, explain_full_disk, fi
 from nextscale.infra.files.permissions import explain_denied_writes
 from nextscale.infra.files.remote_file import RemoteFile
 from nextscale.infra.files.walk import BROKEN_LINK, walk
-
-T = TypeVar("T")
-R = TypeVar("R")
 
 _LOG = logging.getLogger(__name__)
 
@@ -143,7 +140,7 @@ def exists(uri: str) -> bool:
     def find(fs: Any, path: str) -> bool:
         try:
             return bool(fs.info(path)["type"] == "file")  # fsspec's `isfile` returns False after any error.
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return False
 
     return uri in held_files.FILES or _guard(uri, find)
@@ -181,7 +178,7 @@ def find_stored_bytes(uri: str) -> bytes | None:
         try:
             # Turn off parallel reading, for which s3fs would first request the size.
             return bytes(fs.cat_file(path, max_concurrency=1)) if is_remote(uri) else Path(path).read_bytes()
-        except (FileNotFoundError, NotADirectoryError, IsADirectoryError):
+        except FileNotFoundError, NotADirectoryError, IsADirectoryError:
             return None
 
     return _guard(uri, read)
@@ -203,7 +200,7 @@ def read_range(uri: str, start: int, length: int) -> bytes:
     return _guard(uri, read) if length else b""  # Stores would return the whole file for an empty range.
 
 
-def _concurrently(read: Callable[[T], R], items: Iterable[T], uri: str) -> list[R]:
+def _concurrently[T, R](read: Callable[[T], R], items: Iterable[T], uri: str) -> list[R]:
     """Apply `read` to each item and return the results in order, using threads if `uri` is remote."""
     if not is_remote(uri):
         return list(map(read, items))
@@ -278,7 +275,7 @@ def list_folders(uri: str) -> list[str]:
     def find(fs: Any, path: str) -> list[str]:
         try:
             entries = fs.ls(path, detail=True)
-        except (FileNotFoundError, NotADirectoryError):
+        except FileNotFoundError, NotADirectoryError:
             return []
         folders = (one["name"] for one in entries if one["type"] == "directory" or one.get("islink"))
         return sorted(name.rstrip("/").rpartition("/")[2] for name in folders)
@@ -469,7 +466,7 @@ def _publish_local(path: Path, parts: Sequence[bytes | memoryview]) -> None:
             raise
 
 
-def _guard(uri: str, act: Callable[[Any, str], T]) -> T:
+def _guard[T](uri: str, act: Callable[[Any, str], T]) -> T:
     """Call `act(file_system, path)` for a URI, and convert storage failures into one-line `UserError`s."""
     try:
         if is_remote(uri):
@@ -481,7 +478,7 @@ def _guard(uri: str, act: Callable[[Any, str], T]) -> T:
         raise (object_stores.explain if is_remote(uri) else _explain_local)(uri, error) from error
 
 
-def _guard_hub(uri: str, act: Callable[[str], T]) -> T:
+def _guard_hub[T](uri: str, act: Callable[[str], T]) -> T:
     """Call `act(uri)` without connecting first, and convert failures as `_guard` does."""
     try:
         return act(uri)

@@ -24,5 +24,5 @@ def can_get_weights(url: str) -> bool:
     try:
         with urlopen(Request(url, method="HEAD"), timeout=_PROBE_SECONDS):
             return True
-    except (OSError, HTTPException):
+    except OSError, HTTPException:
         return False

@@ -11,12 +11,9 @@ import sys
 import traceback
 from collections.abc import Callable
 from contextlib import suppress
-from typing import TypeVar
-
-T = TypeVar("T")
 
 
-def call_and_release_gpu_memory(function: Callable[..., T], *arguments: object) -> T:
+def call_and_release_gpu_memory[T](function: Callable[..., T], *arguments: object) -> T:
     """Call a function, and then free the GPU memory that it has used, even if it raises an error.
 
     This neither imports torch nor initialises CUDA. CUDA's own context stays until the process exits.

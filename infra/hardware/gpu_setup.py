@@ -97,7 +97,7 @@ def _query_nvidia_smi(field: str) -> tuple[bool, str]:
     command = [_find_nvidia_smi(), f"--query-gpu={field}", "--format=csv,noheader"]
     try:
         done = subprocess.run(command, capture_output=True, errors="replace", timeout=_TIMEOUT_SECONDS)
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return False, "no answer"
     return done.returncode == 0, (done.stdout + done.stderr).strip().partition("\n")[0]
 
@@ -132,7 +132,7 @@ def compiler_problem() -> SetupProblem | None:
         command = [os.path.abspath(compiler), "probe.c", "-shared", "-fPIC", "-o", "probe.so"]
         try:
             subprocess.run(command, cwd=folder, capture_output=True, timeout=_TIMEOUT_SECONDS, check=True)
-        except (OSError, subprocess.SubprocessError):
+        except OSError, subprocess.SubprocessError:
             what = f"Triton needs a C compiler, but {compiler} cannot build a library"
             return SetupProblem(what=what, fix=f"{install}, or set CC to another")
     return None

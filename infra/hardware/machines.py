@@ -16,7 +16,7 @@ from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import cache
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from pydantic import BaseModel, TypeAdapter
 
@@ -30,8 +30,6 @@ from nextscale.infra.hardware.gpu_setup import (
 )
 from nextscale.infra.hardware.nccl import Transport, nccl_transport
 from nextscale.infra.hardware.out_of_memory import is_check_off
-
-T = TypeVar("T")
 
 _GIB = 1 << 30
 _OLDEST_COMPILED = (7, 0)
@@ -196,7 +194,7 @@ def this_node() -> Machine:
     return machine
 
 
-def on_every_node(function: Callable[..., T], *arguments: Any) -> list[T]:
+def on_every_node[T](function: Callable[..., T], *arguments: Any) -> list[T]:
     """Call a function once on each live Ray node and return the results, skipping nodes that shut down."""
     import ray
     from ray.exceptions import RayError, RayTaskError

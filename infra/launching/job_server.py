@@ -9,7 +9,7 @@ from contextlib import suppress
 from functools import partial
 from http.client import HTTPException
 from ssl import SSLCertVerificationError
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 from urllib.error import HTTPError
 from urllib.request import urlopen
 
@@ -19,7 +19,6 @@ from nextscale.infra.launching.local_ray import _require_answer
 if TYPE_CHECKING:
     from ray.job_submission import JobSubmissionClient
 
-T = TypeVar("T")
 
 FINAL = frozenset({"SUCCEEDED", "FAILED", "STOPPED"})
 """The states of a Ray job that has ended."""
@@ -96,7 +95,7 @@ def connect(address: str) -> JobSubmissionClient:
     return retry_with_backoff(attempt, address)
 
 
-def retry_with_backoff(request: Callable[[], T], address: str) -> T:
+def retry_with_backoff[T](request: Callable[[], T], address: str) -> T:
     """Call `request` and return its result, retrying with backoff while the server is down or overloaded.
 
     Raises:

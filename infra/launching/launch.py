@@ -279,7 +279,7 @@ def _submit(client: JobSubmissionClient, name: str, **options: Any) -> None:
     def attempt() -> None:
         try:
             client.submit_job(submission_id=name, **options)
-        except (RuntimeError, OSError):
+        except RuntimeError, OSError:
             # The job may exist anyway, if only the response was lost or another launcher was faster. In that
             # case, attach to it.
             if server.state_now(client, name) == MISSING:
@@ -338,7 +338,7 @@ class _LogFollower:
                     for line in lines:
                         number += 1
                         self._take(number, line)
-        except (ClientError, RuntimeError, OSError):
+        except ClientError, RuntimeError, OSError:
             return False
         return not rest
 

@@ -78,7 +78,7 @@ def deliver(line: str, report: Reporter) -> bool:
         return False
     try:
         payload = json.loads(line)["params"]["payload"]
-    except (ValueError, KeyError, TypeError):
+    except ValueError, KeyError, TypeError:
         return False
     if not isinstance(payload, dict) or payload.get("kind") not in _KINDS:
         return False

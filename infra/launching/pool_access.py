@@ -13,7 +13,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate
 
 import ray
 
@@ -21,9 +21,6 @@ from nextscale.infra.launching.local_ray import has_lost_own_ray, own_ray
 from nextscale.infra.launching.worker_pool import HOLD_SECONDS, WorkerPool
 from nextscale.infra.outputs.manifest import digest
 from nextscale.infra.preflight import own_version
-
-Arguments = ParamSpec("Arguments")
-Result = TypeVar("Result")
 
 SILENCE_SECONDS = 20.0
 """The time without a call after which a job on a cluster counts as killed, and loses its workers."""
@@ -83,7 +80,7 @@ _local_pools: dict[str, _LocalPool] = {}
 _cluster_pools: dict[tuple[str, str], Any] = {}
 
 
-def call_pool(
+def call_pool[**Arguments, Result](
     method: Callable[Concatenate[WorkerPool, Arguments], Result],
     *arguments: Arguments.args,
     **keywords: Arguments.kwargs,

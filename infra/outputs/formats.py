@@ -43,7 +43,7 @@ def require_json_format(data: bytes, newest: int, what: str, where: str) -> byte
     """
     try:
         values = json.loads(data)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return data
     if not isinstance(values, dict) or not isinstance(values.get("format"), int):
         return data

@@ -13,7 +13,6 @@ import zipfile
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
@@ -21,13 +20,11 @@ from nextscale.infra.plugins.settings import Plugin, map_plugins
 from nextscale.infra.plugins.source import Source, is_file
 from nextscale.infra.plugins.source_slice import parse_module
 
-T = TypeVar("T")
-
 MAX_DATA_BYTES = 10_000_000
 """The maximum total size in bytes of the data (non-Python) files in a plug-in's archive."""
 
 
-def archive_plugins(home: str, settings: T) -> T:
+def archive_plugins[T](home: str, settings: T) -> T:
     """Archive the files of every plug-in in `settings` in the home, and return settings that point to them.
 
     A job can then load the plug-ins on any machine that can read the home.

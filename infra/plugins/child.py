@@ -209,14 +209,14 @@ def _definition(target: Any) -> Frames:
     try:
         target = inspect.unwrap(target)
         return ((inspect.getfile(target), inspect.getsourcelines(target)[1]),)
-    except (TypeError, OSError, ValueError):
+    except TypeError, OSError, ValueError:
         return ()
 
 
 def _parameters(function: Any) -> list[str]:
     try:
         return list(inspect.signature(function).parameters)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return []
 
 
@@ -296,7 +296,7 @@ def serve(channel: int, traces: int) -> None:
     while True:
         try:
             message = host.recv_bytes()
-        except (EOFError, OSError):
+        except EOFError, OSError:
             return
         try:
             request, *arguments = pickle.loads(message)

@@ -252,7 +252,7 @@ class Host:
             answer = self._process.ask(request, seconds)
         except TimeoutError:
             problem, cause = Problem(f"no answer within {seconds:g} s", self._process.stack()), "hung"
-        except (EOFError, OSError):
+        except EOFError, OSError:
             problem, cause = self._process.post_mortem(), "died"
         except BaseException:
             self._stop()  # A late reply would be mistaken for the reply to the next request.

@@ -47,7 +47,7 @@ def number(value: Any) -> float:
         raise BadValueError(f"{describe_value(value)}, not a number")
     try:
         found = float(plain)
-    except (OverflowError, TypeError, ValueError):
+    except OverflowError, TypeError, ValueError:
         found = math.inf
     if not math.isfinite(found):
         raise BadValueError(f"{describe_value(plain)}, not a finite number")

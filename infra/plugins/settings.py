@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator, Mapping
-from typing import Any, Self, TypeVar, cast
+from typing import Any, Self, cast
 
 from pydantic import BaseModel, Field, JsonValue, ValidationInfo, field_validator, model_validator
 
 from nextscale.infra.config.safe_yaml import convert_unquoted
 from nextscale.infra.config.section import SCALAR_TYPES, Section
 from nextscale.infra.plugins.source import Source, find_source, is_file, split_target
-
-T = TypeVar("T")
 
 _TIMEOUT = 300.0
 
@@ -142,7 +140,7 @@ def plugins_in(settings: Any, key: str = "") -> Iterator[tuple[str, Plugin]]:
             yield from plugins_in(child, f"{key}.{name}" if key else str(name))
 
 
-def map_plugins(settings: T, change: Callable[[Plugin], Plugin]) -> T:
+def map_plugins[T](settings: T, change: Callable[[Plugin], Plugin]) -> T:
     """Return a copy of the settings with `change` applied to every plug-in in them.
 
     If no plug-in changes, the original object is returned.

@@ -92,7 +92,7 @@ def find_source(target: str, folders: Sequence[str | None], has_version: bool = 
 def _installed_roots(top: str) -> list[Path]:
     try:
         spec = find_spec(top)  # `find_spec` imports nothing for a name without a dot.
-    except (ImportError, ValueError):
+    except ImportError, ValueError:
         return []
     if spec is None:
         return []
@@ -167,7 +167,7 @@ def _decode_source(data: bytes) -> str:
     """Decode Python source code, normalising its line endings so that hashes match on every system."""
     try:
         return decode_source(data)
-    except (SyntaxError, ValueError):
+    except SyntaxError, ValueError:
         return data.decode(errors="replace")
 
 

@@ -91,7 +91,7 @@ def _ensure_user_name() -> None:
 
     try:
         getpass.getuser()
-    except (KeyError, OSError):
+    except KeyError, OSError:
         os.environ["USER"] = f"user{os.getuid()}"
 
 

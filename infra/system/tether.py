@@ -33,7 +33,7 @@ def signal_group(group: int, number: int) -> bool:
     """Send a signal to a process group, and return whether the group exists."""
     try:
         os.killpg(group, number)
-    except (ProcessLookupError, PermissionError):  # macOS refuses if only zombies are left.
+    except ProcessLookupError, PermissionError:  # macOS refuses if only zombies are left.
         return False
     return True
 

@@ -15,9 +15,7 @@ import threading
 import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from typing import Generic, Self, TypeVar
-
-Result = TypeVar("Result")
+from typing import Self
 
 CANCEL_SECONDS = 30.0
 """The time for which a group waits for its canceled threads. A thread that takes longer ends by itself."""
@@ -66,7 +64,7 @@ def _release_turn() -> None:
         _state.turn.release()
 
 
-class TurnGroup(Generic[Result]):
+class TurnGroup[Result]:
     """A group of threads that run while the group's creator is in `collect`. Its exit cancels them."""
 
     def __init__(self) -> None:

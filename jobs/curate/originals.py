@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from itertools import groupby
 from pathlib import PurePosixPath
-from typing import Any, TypeVar
+from typing import Any
 
 import pyarrow as pa
 
@@ -39,8 +39,6 @@ The row's width, height and measures then describe that box, while its bytes and
 """
 
 Row = dict[str, Any]
-R = TypeVar("R", bound=AnyRecord)
-T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -90,7 +88,7 @@ def tar_units(folder: str) -> list[Unit[str]]:
     return [Unit(PurePosixPath(file.path).stem, file.path, max(1, file.rows)) for file in tars]
 
 
-def cut(items: Iterable[T], size_of: Callable[[T], int], limit: int | None) -> Iterator[list[T]]:
+def cut[T](items: Iterable[T], size_of: Callable[[T], int], limit: int | None) -> Iterator[list[T]]:
     """Split items into consecutive groups whose total size is at most `limit`.
 
     An item that exceeds the limit gets a group of its own.
@@ -170,7 +168,7 @@ def prefetch_originals(
     return read_ahead(originals, lambda original: len(original[1]))
 
 
-def match(
+def match[R: AnyRecord](
     part: ShardRows,
     records: Iterable[R],
     same: Callable[[Row, R], bool],

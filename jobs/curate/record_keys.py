@@ -25,7 +25,7 @@ def hash_record(record: AnyRecord, part: str) -> int | None:
             fields["video"] = (
                 storage.file_info(uri).version if storage.is_remote(uri) else checksum(Path(uri))
             )
-        except (UserError, OSError):
+        except UserError, OSError:
             return None  # Measuring the video reports the problem.
     content = ascii([(name, _replace_bytes(value)) for name, value in fields.items()])
     return int.from_bytes(hashlib.sha256(content.encode()).digest()[:8])

@@ -15,7 +15,7 @@ from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, replace
 from functools import partial
 from itertools import islice
-from typing import Any, Generic, TypeVar, cast
+from typing import Any, cast
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -68,11 +68,10 @@ from nextscale.jobs.ingest.sources.shards import Shard, publish_shards, read_sha
 _SPLIT = pa.field(SPLIT, pa.string())
 
 Row = dict[str, Any]
-R = TypeVar("R", bound=AnyRecord)
 
 
 @dataclass(frozen=True)
-class Measures(Generic[R]):
+class Measures[R: AnyRecord]:
     """The functions and the schema that define how one family's records are read and measured."""
 
     record: type[R]
@@ -359,7 +358,7 @@ def _measure_record(measures: Measures[Any], record: AnyRecord, shard: Shard) ->
         yield row | split
 
 
-def _explain_failure(kind: type[R], record: AnyRecord, error: Exception) -> R:
+def _explain_failure[R: AnyRecord](kind: type[R], record: AnyRecord, error: Exception) -> R:
     """Build the errored record that replaces a record whose measurement raised an exception.
 
     Raises:

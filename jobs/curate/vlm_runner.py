@@ -10,7 +10,7 @@ from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, ClassVar, Generic, TypeVar
+from typing import Any, ClassVar
 
 import pyarrow as pa
 
@@ -29,8 +29,6 @@ from nextscale.jobs.common.vlm.worker_count import count_worker_bytes, limit_wor
 from nextscale.jobs.curate.catalogue import read_parts
 from nextscale.jobs.curate.sharing import open_output
 from nextscale.jobs.curate.texts.findings import extend_schema
-
-Payload = TypeVar("Payload")
 
 
 @dataclass(frozen=True)
@@ -55,7 +53,7 @@ class StageResult:
     usage: dict[str, Any]
 
 
-class VlmWorker(ABC, Generic[Payload]):
+class VlmWorker[Payload](ABC):
     """The base class of workers that query a VLM. A worker keeps its connection from one unit to the next."""
 
     schema: ClassVar[pa.Schema]
@@ -93,7 +91,7 @@ class VlmWorker(ABC, Generic[Payload]):
         )
 
 
-def run_vlm_units(
+def run_vlm_units[Payload](
     spec: JobSpec[Any],
     report: Reporter,
     units: Sequence[Unit[Payload]],

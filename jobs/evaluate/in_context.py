@@ -212,7 +212,7 @@ def _truth(stated: Any) -> Truth | None:
     """
     try:
         return Truth.model_validate(stated["after"])
-    except (TypeError, KeyError, ValueError):
+    except TypeError, KeyError, ValueError:
         return None
 
 

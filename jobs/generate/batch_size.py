@@ -7,7 +7,6 @@ estimates from the model's configuration, and `out_of_memory.py` halves a batch 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Iterator
-from typing import TypeVar
 
 import torch
 
@@ -18,8 +17,6 @@ from nextscale.model.transformer.generation.chunks import LOGITS_AT_ONCE, POSITI
 from nextscale.model.transformer.generation.kv_cache import count_cache_bytes
 from nextscale.model.transformer.generation.sampling import SamplingOptions
 from nextscale.model.transformer.sequence.passes import list_pass_cells
-
-T = TypeVar("T")
 
 MAX_IMAGES, MAX_TOKENS = 256, 1 << 18
 """The limits on the images and on the image tokens of a batch.
@@ -99,7 +96,7 @@ def count_branches(sampling: SamplingOptions, schedule: ScaleSchedule, reads_ima
     return len({"everything"}.union(*weights))
 
 
-def merge_units(units: Iterable[T], count: Callable[[T], int], most: int | None) -> Iterator[list[T]]:
+def merge_units[T](units: Iterable[T], count: Callable[[T], int], most: int | None) -> Iterator[list[T]]:
     """Group consecutive work units into batches of at most `most` images, but of at least one unit.
 
     `count` gives a unit's number of images. If `most` is None, as on a CPU, each unit is a batch of its own.

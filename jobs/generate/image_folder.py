@@ -134,7 +134,7 @@ class OutputFolder:
             try:
                 row = json.loads(line)
                 name, prompt = row["file_name"], row["prompt"]
-            except (ValueError, LookupError, TypeError):
+            except ValueError, LookupError, TypeError:
                 name = prompt = None
             if name != path.name:
                 fix = "Remove this line and all after it; their images are then generated again"

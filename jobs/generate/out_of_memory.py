@@ -7,7 +7,6 @@ from __future__ import annotations
 
 from collections.abc import Callable, Hashable, Iterable, Sequence
 from functools import partial
-from typing import TypeVar
 
 import torch
 
@@ -20,9 +19,6 @@ from nextscale.model.transformer.generation.writer import Request
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.sequence.layout import Part
 
-T = TypeVar("T")
-R = TypeVar("R")
-
 _SMALLER_IMAGE = "Set a smaller `level`, or free memory and run again"
 _SMALLER_SAMPLE = "Set `skipped_scales` or a smaller `level`, give less input, or free memory and run again"
 
@@ -30,7 +26,7 @@ SmallerBatches = dict[Hashable, int]
 """The batch sizes to which a GPU has had to fall back, by kind of work, so that it fails only once."""
 
 
-def within_memory(work: Callable[[], T], what: str, device: torch.device, fix: str = _SMALLER_IMAGE) -> T:
+def within_memory[T](work: Callable[[], T], what: str, device: torch.device, fix: str = _SMALLER_IMAGE) -> T:
     """Call `work` and return its result, turning an out-of-memory failure into a short error for the user.
 
     `what` completes the message "not enough memory to ...", and `fix` is the advice that follows it.
@@ -47,7 +43,7 @@ def within_memory(work: Callable[[], T], what: str, device: torch.device, fix: s
     raise OutOfMemoryError(f"not enough memory to {what}", str(device), fix)
 
 
-def in_batches(
+def in_batches[T, R](
     work: Callable[[Sequence[T]], Iterable[R]],
     items: Sequence[T],
     size: int,

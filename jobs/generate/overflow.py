@@ -7,7 +7,6 @@ values infinite or NaN, so generation's check of the logits finds it.
 from __future__ import annotations
 
 from collections.abc import Callable
-from typing import TypeVar
 
 import torch
 
@@ -16,12 +15,10 @@ from nextscale.infra.notices import Notice, warn
 from nextscale.jobs.generate.out_of_memory import within_memory
 from nextscale.model.transformer.model import NextScaleTransformer
 
-R = TypeVar("R")
-
 OVERFLOW_NOTICE = "the model overflows in float16, so it now uses float32, which is slower on this GPU"
 
 
-def retry_in_fp32(model: NextScaleTransformer, work: Callable[[], R]) -> R:
+def retry_in_fp32[R](model: NextScaleTransformer, work: Callable[[], R]) -> R:
     """Call `work`. If it finds values that are not finite in a float16 model, convert the model and retry.
 
     Raises:

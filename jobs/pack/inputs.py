@@ -6,7 +6,6 @@ from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
-from typing import TypeVar
 
 import numpy as np
 import numpy.typing as npt
@@ -43,8 +42,6 @@ from nextscale.jobs.pack.records import (
     Records,
 )
 from nextscale.jobs.pack.stored_sides import FURTHER
-
-T = TypeVar("T")
 
 _MAY_BE_NULL = ("source", "topic", "aesthetic")
 
@@ -106,7 +103,7 @@ def sum_families(folders: Sequence[str], metric: str) -> dict[str, int]:
     return counts
 
 
-def group(things: Iterable[T], size: Callable[[T], int], limit: int) -> list[tuple[T, ...]]:
+def group[T](things: Iterable[T], size: Callable[[T], int], limit: int) -> list[tuple[T, ...]]:
     """Group consecutive items so that each group's total size is at most `limit`.
 
     An item that is larger than the limit forms a group of its own.

@@ -219,14 +219,14 @@ class _Waves:
     def _fits(self, documents: Ints | np.int64, packs: Ints) -> npt.NDArray[np.bool_]:
         """Return whether each pack has room for the tokens and the cost of its corresponding document."""
         enough = self._load[packs] + self._cost[documents] <= self._limits.cost
-        return enough & (self._room[packs] >= self._tokens[documents])
+        return np.asarray(enough & (self._room[packs] >= self._tokens[documents]))
 
     def _fits_somewhere(self, documents: Ints) -> npt.NDArray[np.bool_]:
         """Return whether each document fits into any pack. Packs only fill up, so a misfit will never fit."""
         room = np.maximum.accumulate(self._room[self._order])
         loads: Floats = self._load[self._order]
         cheap = np.searchsorted(loads, self._limits.cost - self._cost[documents], side="right")
-        return (cheap > 0) & (room[cheap - 1] >= self._tokens[documents])
+        return np.asarray((cheap > 0) & (room[cheap - 1] >= self._tokens[documents]))
 
     def _put(self, documents: Ints, packs: Ints) -> None:
         self._pack[documents] = packs

@@ -293,9 +293,9 @@ class Actors:
 
     def score(self, name: str, prompt: Prompt, images: Sequence[Image.Image]) -> list[Score] | None:
         """Score images in a reward's actor. Return None if the reward cannot score the prompt."""
-        scores: list[Score] | None
         try:
-            scores, _ = self._ask(name, self._section.rewards[name].timeout, [], score, prompt, images)
+            timeout = self._section.rewards[name].timeout
+            scores: list[Score] | None = self._ask(name, timeout, [], score, prompt, images)[0]
         except _LostError as error:
             return missing(error.what, len(images))
         return scores
@@ -360,12 +360,14 @@ class Actors:
         seconds["reward"] = 0.0
 
         def ask(name: str) -> list[Score] | None:
-            scores: list[Score] | None
             try:
                 timeout = self._section.rewards[name].timeout
-                scores, taken = self._ask(name, timeout, lines, score, order.prompt, pictures)
+                answer: tuple[list[Score] | None, float] = self._ask(
+                    name, timeout, lines, score, order.prompt, pictures
+                )
             except _LostError as error:
                 return missing(error.what, drawn.codes_GCN[..., 0].size)
+            scores, taken = answer
             seconds["reward"] += taken
             return scores
 

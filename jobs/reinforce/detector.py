@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from itertools import groupby, starmap
+from itertools import groupby
 from typing import Any
 
 import torch
@@ -108,7 +108,7 @@ class Detector:
     def find_each(self, images: Sequence[Image.Image], truths: Sequence[Truth]) -> list[Found]:
         """Detect objects in batches of images, keeping the classes that each image's truth mentions."""
         (detections,) = self._runner.over_images(images, self._network)
-        return list(starmap(self._found, zip(images, truths, detections, strict=True)))
+        return list(map(self._found, images, truths, detections, strict=True))
 
     def _prepare(self, image: Image.Image) -> Any:
         return self._processor(images=image, return_tensors="pt")

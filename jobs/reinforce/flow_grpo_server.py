@@ -80,7 +80,7 @@ def main() -> None:
     options = parser.parse_args()
     try:
         torch.zeros(1, device=options.device).item()
-    except (RuntimeError, AssertionError, ImportError):
+    except RuntimeError, AssertionError, ImportError:
         usable = ["cpu", *(f"cuda:{number}" for number in range(torch.cuda.device_count()))]
         parser.exit(2, f"--device: {options.device!r} cannot be used. Use {' or '.join(usable)}\n")
     scorer = importlib.import_module("flow_grpo.rewards").multi_score(options.device, {options.scorer: 1.0})

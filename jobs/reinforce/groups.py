@@ -175,7 +175,7 @@ def _draw_batch(
         groups.append([part for number in range(count) for part in parts[number::count]])
     written = replace(generator, schedule=orders[0].schedule).decode(groups)
     codes = (np.stack([part.targets for part in parts]).reshape(count, completions, -1) for parts in groups)
-    drawn = map(Drawn, codes, np.split(old_BP, len(orders)))
+    drawn = map(Drawn, codes, np.split(old_BP, len(orders)), strict=False)
     return list(zip(drawn, map(images, written), strict=True))
 
 
@@ -254,7 +254,7 @@ def recorded(output: str, order: Order) -> Group | None:
     data = storage.read_bytes(uri)  # outside the try, so that a storage failure is raised
     try:
         table = pq.read_table(pa.BufferReader(data), use_threads=False)
-    except (pa.ArrowException, OSError):
+    except pa.ArrowException, OSError:
         return None
     require_format(read_format(table.schema), 1, "the rollout", uri)
     columns = table.to_pydict()

@@ -178,7 +178,7 @@ def _score(judge: Judge, prompt: Prompt, pictures: Pictures) -> list[Score] | No
         return None
     try:
         found = judge(prompt, pictures)
-    except (PluginError, OutOfMemoryError, DamagedTarError):
+    except PluginError, OutOfMemoryError, DamagedTarError:
         raise
     except Exception as error:  # a failure on one group must not end the training
         raise_if_disk_full(error)
@@ -257,7 +257,7 @@ def _find_first_score(judge: Judge, prompts: Sequence[Prompt], noise: Image.Imag
     """
     scores: list[Score] = []
     failures, deadline = 0, time.monotonic() + _SEARCH_SECONDS
-    for number in np.random.default_rng(0).permutation(len(prompts)):
+    for number in np.random.default_rng(0).permutation(len(prompts)).tolist():
         prompt = prompts[number]
         image = ImageOps.pad(open_picture(prompt.example), noise.size) if prompt.example else noise
         (found,) = _score(judge, prompt, [image]) or []
@@ -523,7 +523,7 @@ class ServedJudge(Judge):
             if len(answers) != count:
                 return missing(f"the reply has {len(answers)} {name} for {count} images", count)
         values = [math.nan if value is None else value for value in reply.scores]
-        return list(map(Score, values, boxes))
+        return list(map(Score, values, boxes, strict=False))
 
     def _post(self, asked: dict[str, Any]) -> bytes:
         reply, deadline = io.BytesIO(), time.monotonic() + self._reward.timeout

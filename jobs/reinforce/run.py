@@ -279,7 +279,7 @@ class GrpoTrainer:
         self.rollouts.restore(saved.tensors, len(rows) // self._section.updates)
         return rows
 
-    def load(self, steps: range) -> Generator[list[Group], None, None]:
+    def load(self, steps: range) -> Generator[list[Group]]:
         """Yield the scored GRPO groups for each step. Each round of rollouts serves `updates` steps.
 
         A round is generated only after the previous round has updated the weights.

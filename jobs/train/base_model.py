@@ -14,7 +14,6 @@ from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path
-from typing import TypeVar
 
 import torch
 from torch import Tensor
@@ -34,8 +33,6 @@ from nextscale.model.text import TextTokenizer, same_ids
 from nextscale.model.tokenizer import TokenizerConfig
 from nextscale.model.tokenizer.quantizer import SharedQuantizer
 from nextscale.model.transformer.config import TransformerConfig
-
-C = TypeVar("C")
 
 MIN_CODEBOOK_LIKENESS = 0.9
 """The minimum mean cosine similarity of two codebooks for their codes to count as having the same meaning.
@@ -242,7 +239,7 @@ def _read_codebook(tokenizer: str) -> Tensor | None:
     return quantizer.codebook()
 
 
-def _read_config(place: str, load: Callable[[Path], C]) -> C:
+def _read_config[C](place: str, load: Callable[[Path], C]) -> C:
     """Read a model's configuration from a local folder or a finished output, using the function `load`."""
     if find_manifest(place) is not None:
         with model_folder(place, ".json") as folder:

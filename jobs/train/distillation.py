@@ -17,6 +17,7 @@ from dataclasses import replace
 
 import torch
 
+from nextscale.infra.families import TEXT_ONLY
 from nextscale.jobs.common.models.load import load_language_model, load_text
 from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.train.loader import Batch
@@ -38,7 +39,8 @@ class Teacher:
     def annotate(self, batch: Batch) -> PackedBatch:
         """Return a batch's sequence with the weights and the gradient offsets of its text-only documents."""
         packed, config = batch.packed, self._model.config
-        spans = [span for span, family in zip(packed.spans, batch.families, strict=True) if family == "text"]
+        documents = zip(packed.spans, batch.families, strict=True)
+        spans = [span for span, family in documents if family in TEXT_ONLY]
         if not spans:
             return packed
         places = torch.cat([torch.arange(*span) for span in spans])

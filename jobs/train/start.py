@@ -299,7 +299,7 @@ def export(
     overwrite(model, read_checkpoints(spec.output, steps, config=model.config, start=model.state_dict()))
     try:
         return _publish_model(model, spec, folder)
-    except (OSError, SafetensorError, UserError):  # the home is read-only, or full
+    except OSError, SafetensorError, UserError:  # the home is read-only, or full
         temporary = mkdtemp(prefix="nextscale-")
         atexit.register(shutil.rmtree, temporary, ignore_errors=True)
         return _publish_model(model, spec, temporary)

@@ -138,7 +138,7 @@ class StageTrainer:
             row |= self._held_out.evaluate(step + 1)
         return row
 
-    def load(self, steps: range) -> Generator[list[Batch], None, None]:
+    def load(self, steps: range) -> Generator[list[Batch]]:
         """Yield this process's batches for each step.
 
         Batches are prepared in background processes only on GPUs, where loading could be the bottleneck.

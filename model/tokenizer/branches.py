@@ -133,8 +133,8 @@ class _ResidualBlock(nn.Module):
     def forward(self, features_BCHW: Tensor) -> Tensor:
         hidden_BCHW: Tensor = self.conv1(functional.silu(self.norm1(features_BCHW)))
         hidden_BCHW = self.conv2(functional.silu(self.norm2(hidden_BCHW)))
-        shortcut_BCHW: Tensor = self.shortcut(features_BCHW)
-        return shortcut_BCHW + hidden_BCHW
+        sum_BCHW: Tensor = self.shortcut(features_BCHW) + hidden_BCHW
+        return sum_BCHW
 
 
 class _AttentionBlock(nn.Module):

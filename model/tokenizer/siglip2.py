@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import math
 from types import SimpleNamespace
+from typing import Any
 
 from torch import Tensor, nn
 from torch.nn.functional import gelu, interpolate, scaled_dot_product_attention
@@ -37,20 +38,25 @@ class _Embeddings(nn.Module):
         self.patch_embedding = nn.Linear(3 * patch**2, config.vision_width)
         self.position_embedding = nn.Embedding(config.vision_patches, config.vision_width)
 
-    def forward(self, patches_BNK: Tensor, shapes_B2: Tensor) -> Tensor:
-        """Embed patches and add resized position embeddings. All images must have the same patch grid."""
-        table_ND = self.position_embedding.weight
-        side = math.isqrt(len(table_ND))
-        square_1Dss = table_ND.reshape(side, side, -1).permute(2, 0, 1)[None]
-        if not square_1Dss.is_cuda:  # Only CUDA supports antialiasing in half precision.
-            square_1Dss = square_1Dss.float()
-        # Resize once per image, as transformers does, so that gradients are summed in the same order.
-        positions_BND = table_ND.new_empty(*patches_BNK.shape[:2], table_ND.shape[1])
-        for number, shape in enumerate(shapes_B2.tolist()):
-            resized_1Drc = interpolate(square_1Dss, shape, mode="bilinear", antialias=True)
-            positions_BND[number] = resized_1Drc[0].flatten(1).T
-        embedded_BND: Tensor = self.patch_embedding(patches_BNK.to(table_ND.dtype))
-        return embedded_BND + positions_BND
+
+def embed_patches(embeddings: Any, patches_BNK: Tensor, rows: int, columns: int) -> Tensor:
+    """Embed a grid of patches, and add the resized position embeddings.
+
+    `embeddings` is our module or that of transformers. Its own method rounds differently from release to
+    release, which would change the codes of images.
+    """
+    table_ND = embeddings.position_embedding.weight
+    side = math.isqrt(len(table_ND))
+    square_1Dss = table_ND.reshape(side, side, -1).permute(2, 0, 1)[None]
+    if not square_1Dss.is_cuda:  # Only CUDA supports antialiasing in half precision.
+        square_1Dss = square_1Dss.float()
+    # Resumed trainings depend on the order in which the gradients are summed, so resize once per image.
+    positions_BND = table_ND.new_empty(*patches_BNK.shape[:2], table_ND.shape[1])
+    for number in range(len(patches_BNK)):
+        resized_1Drc = interpolate(square_1Dss, (rows, columns), mode="bilinear", antialias=True)
+        positions_BND[number] = resized_1Drc[0].flatten(1).T
+    embedded_BND: Tensor = embeddings.patch_embedding(patches_BNK.to(table_ND.dtype)) + positions_BND
+    return embedded_BND
 
 
 class _Encoder(nn.Module):

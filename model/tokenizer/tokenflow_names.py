@@ -9,6 +9,7 @@ Shapes: D width, S semantic width, N patches.
 from __future__ import annotations
 
 from collections.abc import Callable
+from typing import Any
 
 import torch
 from torch import Tensor
@@ -84,7 +85,7 @@ _SEMANTICS_AND_CODES = {
     "quantizer.pixel_VP": "quantize.embedding_vqgan.weight",
 }
 
-_WEIGHT_BUILDERS: dict[str, Make] = {
+_WEIGHT_BUILDERS: dict[str, Any] = {  # mypy cannot match these lambdas with `Make`.
     "pixel_(en|de)coder.levels.#.attentions.#.qkv.@": lambda *parts: torch.cat(parts),
     "pixel_(en|de)coder.middle.1.qkv.@": lambda *parts: torch.cat(parts),
     # CLIP packs query, key and value in this order.

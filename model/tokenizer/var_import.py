@@ -115,7 +115,7 @@ def _module_of(name: str, levels: int) -> str:
 
 
 def _table(*weights_and_biases: Tensor) -> Tensor:
-    return torch.stack(list(map(as_row, weights_and_biases[::2], weights_and_biases[1::2])))
+    return torch.stack(list(map(as_row, weights_and_biases[::2], weights_and_biases[1::2], strict=True)))
 
 
 def _reason_unused(name: str, _config: TokenizerConfig) -> str:

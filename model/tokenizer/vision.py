@@ -18,7 +18,7 @@ from torch.nn import functional
 
 from nextscale.model.tokenizer.branches import learned_positions
 from nextscale.model.tokenizer.config import TokenizerConfig
-from nextscale.model.tokenizer.siglip2 import ACTIVATION, Siglip2Vision
+from nextscale.model.tokenizer.siglip2 import ACTIVATION, Siglip2Vision, embed_patches
 
 
 class VisionTower(nn.Module):
@@ -99,9 +99,7 @@ class Siglip2Tower(VisionTower):
         return super()._build_core(config, settings)
 
     def _embed(self, images_BCHW: Tensor, rows: int, columns: int) -> Tensor:
-        shapes_B2 = torch.tensor([[rows, columns]] * len(images_BCHW))  # This tensor is only read on the CPU.
-        embedded_BND: Tensor = self.core.embeddings(patches(images_BCHW, self.patch), shapes_B2)
-        return embedded_BND
+        return embed_patches(self.core.embeddings, patches(images_BCHW, self.patch), rows, columns)
 
 
 class SiglipTower(VisionTower):

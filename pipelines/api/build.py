@@ -148,7 +148,7 @@ def build(
             result = _build(
                 Workspace(workspace.home, run.recipe), chosen, again or None, shared, is_own=False
             )
-        except (StoppedError, DiskFullError):
+        except StoppedError, DiskFullError:
             raise
         except UserError as error:  # A variant that diverges must not hold up the others.
             print(f"warning: {run.title} failed: {error}", file=sys.stderr, flush=True)

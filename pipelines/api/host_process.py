@@ -90,6 +90,10 @@ def _hide_event_loop() -> Iterator[None]:
     This is safe because a notebook kernel's loop is blocked by this call anyway.
     """
     loop = asyncio._get_running_loop()
+    # The current task belongs to the thread, and no other task can run until it has been left.
+    task = asyncio.current_task(loop) if loop else None
+    if loop and task:
+        asyncio._leave_task(loop, task)
     asyncio._set_running_loop(None)
     try:
         yield
@@ -97,6 +101,8 @@ def _hide_event_loop() -> Iterator[None]:
         asyncio._set_running_loop(loop)
         if loop is not None:
             asyncio.set_event_loop(loop)  # `asyncio.run` has unset the loop.
+            if task:
+                asyncio._enter_task(loop, task)
 
 
 @contextmanager

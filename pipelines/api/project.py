@@ -12,7 +12,7 @@ from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import asdict, replace
 from functools import partial, wraps
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Concatenate, Literal, ParamSpec, TypeVar, get_args
+from typing import TYPE_CHECKING, Any, Concatenate, Literal, get_args
 
 from nextscale.infra.config.settings import resolve_home
 from nextscale.infra.errors import UserError
@@ -32,8 +32,6 @@ if TYPE_CHECKING:
     from nextscale.model.transformer.config import TransformerConfig
     from nextscale.pipelines.api.build import RunResult
 
-P = ParamSpec("P")
-R = TypeVar("R")
 
 Selection = str | Sequence[str]
 """A selection of assets by key (`t2i/captioned`), pattern (`packs/*`) or group (`group:curation_t2i`).
@@ -42,7 +40,9 @@ Selection = str | Sequence[str]
 """
 
 
-def _explain_full_disk(method: Callable[Concatenate[Project, P], R]) -> Callable[Concatenate[Project, P], R]:
+def _explain_full_disk[**P, R](
+    method: Callable[Concatenate[Project, P], R],
+) -> Callable[Concatenate[Project, P], R]:
     """Make a method that writes raise a `UserError` for a full disk, whichever library has noticed it."""
 
     @wraps(method)

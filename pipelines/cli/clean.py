@@ -148,7 +148,7 @@ def _trim_history(workspace: Workspace) -> None:
     try:
         with workspace.open_instance() as instance:
             freed = trim_history(workspace.project(), instance)
-    except (OSError, OperationalError, UserError):
+    except OSError, OperationalError, UserError:
         print("Dagster's history could not be written, so a later `nextscale clean` will trim it")
     else:
         if freed >= 1e6:

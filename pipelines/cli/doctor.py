@@ -76,8 +76,8 @@ def _check(name: str, ok: bool, required: bool, found: str, fix: str) -> Finding
 
 
 def _software() -> Iterator[Finding]:
-    fits = (3, 11) <= sys.version_info < (3, 14)
-    yield _check("python", fits, True, platform.python_version(), "Install Python 3.11, 3.12 or 3.13")
+    fits = sys.version_info[:2] == (3, 14)
+    yield _check("python", fits, True, platform.python_version(), "Install Python 3.14")
     for package in REQUIRED:
         try:
             version = importlib.metadata.version(package)

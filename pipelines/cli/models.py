@@ -51,7 +51,7 @@ def models(home: HomeOption = None, as_json: JsonOption = False) -> None:
     best = find_best(found)
     current = find_current_model(found)
     tried = list_experiment_runs(workspace.home)
-    rows = [
+    rows: list[dict[str, Any]] = [
         _describe(model)
         | {"best": model.place.folder in best, "current": model is current}
         | {"trial": not model.stored.is_current and run_of(model.place.folder) in tried}

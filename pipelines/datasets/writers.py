@@ -9,7 +9,6 @@ import json
 from collections.abc import Callable, Iterable, Iterator
 from itertools import groupby
 from pathlib import Path
-from typing import TypeVar
 
 import pyarrow as pa
 import pyarrow.parquet as pq
@@ -20,8 +19,6 @@ from nextscale.pipelines.datasets.rows import build_schema
 IMAGES, METADATA, DATA = "images", "metadata.jsonl", "data"
 
 _SHARD_BYTES, _GROUP_BYTES = 500 << 20, 32 << 20
-
-_Item = TypeVar("_Item")
 
 
 def write_imagefolder(folder: Path, records: Records) -> None:
@@ -76,9 +73,9 @@ WRITERS: dict[str, Callable[[Path, Records], None]] = {
 }
 
 
-def _shards(
-    folder: Path, suffix: str, records: Records, read: Callable[[str], Iterable[tuple[_Item, int]]]
-) -> Iterator[tuple[Path, Iterator[tuple[_Item, int]]]]:
+def _shards[Item](
+    folder: Path, suffix: str, records: Records, read: Callable[[str], Iterable[tuple[Item, int]]]
+) -> Iterator[tuple[Path, Iterator[tuple[Item, int]]]]:
     """Yield the path and the items of each file to write. `read` returns the items of a split."""
     (folder / DATA).mkdir()
     for split in records.iter_splits():
@@ -86,11 +83,11 @@ def _shards(
             yield folder / DATA / f"{split}-{number:05d}.{suffix}", part
 
 
-def _parts(records: Iterable[tuple[_Item, int]], size: int) -> Iterator[Iterator[tuple[_Item, int]]]:
+def _parts[Item](records: Iterable[tuple[Item, int]], size: int) -> Iterator[Iterator[tuple[Item, int]]]:
     """Split pairs of a record and its size lazily into consecutive groups of about `size` bytes."""
     total = 0
 
-    def number(pair: tuple[_Item, int]) -> int:
+    def number(pair: tuple[Item, int]) -> int:
         nonlocal total
         total += pair[1]
         return total // size

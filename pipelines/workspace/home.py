@@ -189,7 +189,7 @@ class Workspace:
 
         try:
             instance = self.open_instance()
-        except (OSError, OperationalError, UserError):
+        except OSError, OperationalError, UserError:
             if self.is_read_only or not has_custom_history(self.home):
                 instance = self._with_drops(load_history_into_memory(Path(dagster_home(self.home))))
             else:  # A database server needs no local disk space, unlike the lock in `open_instance`.

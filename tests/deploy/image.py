@@ -7,6 +7,7 @@ import re
 import shlex
 import ssl
 import subprocess
+import sys
 from pathlib import Path
 
 REPOSITORY = Path(__file__).parents[2]
@@ -25,11 +26,13 @@ def output(*command: str | Path, text: str | None = None, **variables: str) -> s
 
 
 def build(root: Path) -> None:
-    folder, environment = "/", ["PATH=/usr/sbin:/usr/bin", "HOME=/root"]
+    folder, environment = "/", ["PATH=/usr/local/bin:/usr/sbin:/usr/bin", "HOME=/root"]
     for word, rest in STEPS:
         print(word, " ".join(rest.split())[:100], flush=True)
         if word == "FROM":
-            output("mmdebstrap", "--variant=minbase", re.split("[:-]", rest)[1], root)
+            output("mmdebstrap", "--variant=minbase", rest.rpartition("-")[2], root)
+            # Python's official image is Debian with a Python in /usr/local. Ours stands in for that one.
+            output("cp", "-a", "--remove-destination", f"{sys.base_prefix}/.", root / "usr/local")
         elif word == "ENV":
             environment += shlex.split(rest)
         elif word == "WORKDIR":

@@ -8,7 +8,7 @@ from tests.deploy.containers import Container, Network
 
 pytestmark = pytest.mark.deploy
 
-CONFIG = "/opt/venv/lib/python3.11/site-packages/ray/autoscaler/_private/fake_multi_node/example.yaml"
+CONFIG = "/opt/venv/lib/python3.14/site-packages/ray/autoscaler/_private/fake_multi_node/example.yaml"
 """Ray looks for defaults there, and its wheel has none."""
 
 WORK = """

@@ -6,7 +6,7 @@ import copy
 from collections import Counter
 from collections.abc import Callable
 from dataclasses import replace
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 import torch
@@ -37,8 +37,6 @@ from nextscale.model.transformer.generation.writer import Request
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.sequence.layout import ImagePart, Part, pack
 
-M = TypeVar("M", bound=nn.Module)
-
 EDIT = (image(SMALL, 3, loss=False), text(4, 1, loss=False))
 PICTURE = Request(seed=1, context=(text(5),), schedule=WIDE)
 STORY = Request(seed=2, context=EDIT, schedule=WIDE, images=2, text_first=True, until_end=True, max_text=7)
@@ -49,7 +47,7 @@ SQUARE = square([1, 2, 3, 4], cell=16)
 IMAGES = random_images(SQUARE, 2, seed=0)
 
 
-def on_gpu(module: M) -> M:
+def on_gpu[M: nn.Module](module: M) -> M:
     return copy.deepcopy(module).to("cuda")
 
 
@@ -138,7 +136,7 @@ def test_a_pack_has_the_loss_that_it_has_on_the_cpu(dtype: torch.dtype, band: fl
     expected = losses_and_gradients(model, PACK)
     with pretend_cuda():
         found = losses_and_gradients(on_gpu(model).to(dtype), PACK.to("cuda"))
-        assert max(map(distance, found, expected)) < band
+        assert max(map(distance, found, expected, strict=False)) < band
 
 
 @torch.no_grad()

@@ -5,13 +5,10 @@ from __future__ import annotations
 import os
 import shutil
 from collections.abc import Callable, Iterator
-from typing import TypeVar
 
 import pytest
 from selenium import webdriver
 from tests.waiting import JOB_DEADLINE_SECONDS, wait_until
-
-T = TypeVar("T")
 
 CHROMIUM = shutil.which("chromium") or shutil.which("chromium-browser") or shutil.which("google-chrome")
 DRIVER = shutil.which("chromedriver")
@@ -59,7 +56,7 @@ def text_of(browser: webdriver.Chrome) -> str:
     return str(browser.execute_script("return document.body.innerText"))
 
 
-def wait_on_page(browser: webdriver.Chrome, condition: Callable[[], T], what: str) -> T:
+def wait_on_page[T](browser: webdriver.Chrome, condition: Callable[[], T], what: str) -> T:
     """Like `wait_until`, but a failure shows the text of the page.
 
     The deadline is long because a page may wait for a training. Polling is slow because it keeps a core busy.

@@ -223,7 +223,7 @@ def _is_module(name: str) -> bool:
 def _resolve(name: str) -> Any:
     try:
         return pkgutil.resolve_name(name)
-    except (AttributeError, ImportError):
+    except AttributeError, ImportError:
         return None
 
 
@@ -240,7 +240,7 @@ def _list_members(value: Any) -> set[str]:
 def _list_parameters(value: Any) -> list[str]:
     try:
         parameters = inspect.signature(value).parameters.values()
-    except (TypeError, ValueError):  # The value is not callable, or is a builtin.
+    except TypeError, ValueError:  # The value is not callable, or is a builtin.
         return []
     found: list[str] = []
     for one in parameters:

@@ -104,7 +104,6 @@ SHIPPED_FILE = "nextscale.shipped"
 def unpack_release(release, base):
     """Unpack a release's project once, and return its folder, which must not be changed."""
     with tarfile.open(Path(__file__).with_name(f"{release}.tar.xz")) as archive:
-        archive.extraction_filter = getattr(tarfile, "data_filter", None)  # new in Python 3.11.4
         archive.extractall(base / f"release-{release}")
         for member in (one for one in archive if SHIPPED_FILE in one.pax_headers):
             checksum, path = member.pax_headers[SHIPPED_FILE].split()

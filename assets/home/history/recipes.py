@@ -140,7 +140,7 @@ def parse_stored(stored: bytes) -> Recipe | None:
     """Parse the content of a stored recipe's file, or return None if it is not a valid recipe."""
     try:
         return Recipe.model_validate(load_stored(stored), context=AT_BASELINE.context)
-    except (ValueError, yaml.YAMLError):
+    except ValueError, yaml.YAMLError:
         return None
 
 

@@ -91,5 +91,5 @@ def _is_known_intact(folder: str, must_be_complete: bool) -> bool:
         summary = json.loads(storage.find_bytes(uri) or b"")
         sizes = {storage.join(home, path): size for path, size in summary["files"].items()}
         return (summary["is_complete"] or not must_be_complete) and not find_damaged(sizes)
-    except (ValueError, TypeError, LookupError, AttributeError):
+    except ValueError, TypeError, LookupError, AttributeError:
         return False

@@ -4,7 +4,7 @@ apiVersion: ray.io/v1
 kind: RayCluster
 metadata: {name: nextscale}
 spec:
-  rayVersion: 2.60.0
+  rayVersion: 2.61.0
   authOptions: {mode: token, secretName: tokens}
   enableInTreeAutoscaling: true
   autoscalerOptions:

@@ -77,7 +77,7 @@ def _tally(case: Case, pictures: Sequence[Answers]) -> Iterator[tuple[str, float
     asked = {one["id"]: one["category"] for one in facts if not one["skipped"]}
     try:
         published = [_official_score({id_: scores[id_] for id_ in asked}, parents) for scores in said]
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return
     yield OVERALL, fmean(published)
     yield from ((category, said[-1][id_]) for id_, category in asked.items())

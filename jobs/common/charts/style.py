@@ -74,7 +74,7 @@ def _code_points(file: str) -> frozenset[int]:
     try:
         _load_font(file, 12)
         return frozenset(FT2Font(file).get_charmap())
-    except (OSError, RuntimeError):
+    except OSError, RuntimeError:
         return frozenset()
 
 

@@ -11,7 +11,6 @@ from __future__ import annotations
 
 import re
 from contextlib import suppress
-from typing import TypeVar
 from urllib.parse import quote
 
 from pydantic import BaseModel
@@ -21,8 +20,6 @@ from nextscale.infra.files import storage
 from nextscale.jobs.common.fingerprints.named_models import named_models
 from nextscale.jobs.common.fingerprints.places import map_places
 from nextscale.model.hub import PIN, UnavailableError, commit_of, find_replacement_commit
-
-S = TypeVar("S", bound=BaseModel)
 
 ORIGINS = "recipes/outputs"
 """The folder of a home with one provenance record per output, which includes the model commits used.
@@ -107,7 +104,7 @@ def revisions(home: str, settings: BaseModel) -> dict[str, str]:
     return {name: commit for name, commit in found if commit}
 
 
-def apply_pins(home: str, settings: S) -> S:
+def apply_pins[S: BaseModel](home: str, settings: S) -> S:
     """Return the settings with the pinned commit appended to each hub model's name, for the model loaders."""
     commits = revisions(home, settings)
     if not commits:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import cache
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from pydantic import BaseModel
 
@@ -26,8 +26,6 @@ from nextscale.jobs.common.fingerprints.shipped_models import (
 )
 from nextscale.jobs.ingest.sources.settings import Listed
 
-T = TypeVar("T")
-
 BUILTIN = "builtin/"
 """The prefix of names such as `builtin/joint`, which refer to a component of the bundled model `builtin`."""
 
@@ -35,7 +33,7 @@ _LOCAL = "local-dir:"
 """The prefix with which open_clip marks a local path."""
 
 
-def map_places(settings: T, source: Callable[[str], str], weights: Callable[[str], str]) -> T:
+def map_places[T](settings: T, source: Callable[[str], str], weights: Callable[[str], str]) -> T:
     """Return the settings with every source URI and every name of weights mapped by a function.
 
     Args:

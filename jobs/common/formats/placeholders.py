@@ -9,9 +9,6 @@ from __future__ import annotations
 import re
 from collections.abc import Iterable, Iterator
 from itertools import groupby
-from typing import TypeVar
-
-Image = TypeVar("Image")
 
 IMAGE_MARK = "<image>"
 """The placeholder that marks the position of an input image in a question."""
@@ -19,7 +16,7 @@ IMAGE_MARK = "<image>"
 _BLANK_LINES = re.compile(r"\A\s*\n")
 
 
-def split_at_placeholders(question: str, images: Iterator[Image]) -> list[str | Image]:
+def split_at_placeholders[Image](question: str, images: Iterator[Image]) -> list[str | Image]:
     """Return a question's texts, with the next of `images` in place of each placeholder."""
     first, *pieces = question.split(IMAGE_MARK)
     parts: list[str | Image] = [first]
@@ -28,7 +25,7 @@ def split_at_placeholders(question: str, images: Iterator[Image]) -> list[str | 
     return parts
 
 
-def join_parts(parts: Iterable[str | Image]) -> list[str | Image]:
+def join_parts[Image](parts: Iterable[str | Image]) -> list[str | Image]:
     """Join the adjacent texts of a question, and remove the whitespace that separates them from images.
 
     Texts that are blank are left out.

@@ -14,7 +14,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from itertools import accumulate
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import numpy as np
 import pyarrow as pa
@@ -40,10 +40,8 @@ HELD_GROUPS = 64
 HELD_FOOTERS = 64
 """The number of Parquet footers that a reader caches. A stage can have hundreds of thousands of files."""
 
-Item = TypeVar("Item")
 
-
-class Reader(Generic[Item]):
+class Reader[Item]:
     """A random-access reader over the rows of many Parquet files, which caches recently read row groups."""
 
     def __init__(
@@ -175,7 +173,7 @@ def _documents(pack: dict[str, Any]) -> list[DocumentTokens]:
     return [from_row(document) for document in pack["documents"]]
 
 
-def read_on(reader: Reader[Item], state: int = 0) -> Iterator[tuple[int, Item]]:
+def read_on[Item](reader: Reader[Item], state: int = 0) -> Iterator[tuple[int, Item]]:
     """Yield a reader's items from index `state` on, each with the index at which to resume after it."""
     for number in range(state, len(reader)):
         yield number + 1, reader[number]

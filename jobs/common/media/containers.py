@@ -143,7 +143,7 @@ def _png_profile(metadata: dict[bytes, bytes]) -> bytes:
             exponent = int.from_bytes(metadata[b"gAMA"], "big") / 100_000
         is_srgb = primaries_xy == SRGB_PRIMARIES and abs(exponent - _SRGB_EXPONENT) < 0.02
         return display_profile(primaries_xy, SRGB_CURVE if is_srgb else (1 / exponent,))
-    except (ArithmeticError, LookupError, ValueError, struct.error, zlib.error):
+    except ArithmeticError, LookupError, ValueError, struct.error, zlib.error:
         return b""
 
 

@@ -65,7 +65,7 @@ def read_original_size(metadata: str | None) -> tuple[float, float] | None:
     values: dict[str, Any] = json.loads(metadata)
     try:
         width, height = float(values["original_width"]), float(values["original_height"])
-    except (KeyError, TypeError, ValueError, OverflowError):
+    except KeyError, TypeError, ValueError, OverflowError:
         return None
     return (width, height) if all(1 <= side < 2**31 for side in (width, height)) else None
 

@@ -93,7 +93,7 @@ def strip_metadata(data: bytes, suffix: str, credits_: Mapping[int, Tag]) -> byt
         header.info.setdefault("exif", b"")
     try:
         return strip(data, _Kept(_orientation(header), _profile(header), credits_, header.size))
-    except (LookupError, OverflowError, struct.error):
+    except LookupError, OverflowError, struct.error:
         return None
 
 

@@ -338,7 +338,7 @@ class Video:
         limits = {"max_pixels": str(2 * self._max_pixels)}
         options = {"format_whitelist": _FORMATS, "protocol_whitelist": "none", **limits}
         try:
-            self._container = av.open(self._file, options=options, metadata_errors="replace")
+            self._container = av.open(self._file, options=options)
         except av.FFmpegError as error:
             if _MAGIC.match(head):
                 raise DecodeError("corrupt", f"{error.strerror}: no complete header or index") from error
@@ -462,11 +462,11 @@ def encode(frames: Iterable[Frame], fps: float) -> bytes:
     file = io.BytesIO()
     with av.open(file, "w", format="mp4", container_options={"fflags": "+bitexact"}) as container:
         stream = container.add_stream("libx264rgb", Fraction(fps).limit_denominator(1000), {"qp": "0"})
-        stream.pix_fmt = "rgb24"
+        stream.cctx.pix_fmt = "rgb24"
         stream.codec_context.thread_count = 1
         for number, frame in enumerate(frames):
             if number == 0:
-                stream.height, stream.width, _ = frame.pixels_hw3.shape
+                stream.cctx.height, stream.cctx.width, _ = frame.pixels_hw3.shape
             container.mux(stream.encode(av.VideoFrame.from_ndarray(frame.pixels_hw3)))
         container.mux(stream.encode())
     return file.getvalue()

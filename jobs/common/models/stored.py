@@ -6,16 +6,13 @@ import json
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 from safetensors.torch import load
 from torch import Tensor
 
 from nextscale.infra.files import storage
 from nextscale.infra.lazy import LazyMapping
-
-T = TypeVar("T")
-R = TypeVar("R")
 
 _READERS = 16
 """The number of threads that read small files or headers, to hide the latency of an object store."""
@@ -51,7 +48,7 @@ def read_tensor(uri: str, start: int, entry: dict[str, Any]) -> Tensor:
     return load(len(header).to_bytes(8, "little") + header + data)["tensor"]
 
 
-def read_many(read: Callable[[T], R], items: Iterable[T]) -> list[R]:
+def read_many[T, R](read: Callable[[T], R], items: Iterable[T]) -> list[R]:
     """Apply `read` to all items concurrently in threads, and return the results in the order of the items."""
     with ThreadPoolExecutor(_READERS) as readers:
         return list(readers.map(read, items))

@@ -133,7 +133,7 @@ def _held_out(stage: Any) -> float:
     value = _get(stage, "packing.held_out")
     try:
         number = DEFAULT_HELD_OUT if value is None else float(value)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return float("nan")
     return number if number >= 0 else float("nan")
 

@@ -242,7 +242,7 @@ def _is_level_of(written: Any, offered: Any) -> bool:
 def _is_same(written: Any, offered: Any) -> bool:
     """Return whether a raw YAML value, whose numbers and booleans are still strings, equals a typed value."""
     if isinstance(written, list) and isinstance(offered, list):
-        return len(written) == len(offered) and all(map(_is_same, written, offered))
+        return len(written) == len(offered) and all(map(_is_same, written, offered, strict=True))
     try:
         return bool(TypeAdapter(type(offered)).validate_python(written) == offered)
     except ValidationError:

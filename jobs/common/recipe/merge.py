@@ -182,7 +182,7 @@ def _normalise(value: Any) -> Any:
         return str(value).lower()
     try:
         return float(value)
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         return value
 
 

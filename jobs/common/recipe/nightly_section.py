@@ -85,7 +85,7 @@ def _check_timezone(name: str) -> str:
         return name
     try:
         zoneinfo.ZoneInfo(name)
-    except (zoneinfo.ZoneInfoNotFoundError, ValueError, OSError):
+    except zoneinfo.ZoneInfoNotFoundError, ValueError, OSError:
         known = {one.lower(): one for one in sorted(zoneinfo.available_timezones())}
         known = {key.rpartition("/")[2]: one for key, one in known.items()} | known
         close = difflib.get_close_matches(name.lower(), known, n=1, cutoff=0.8)

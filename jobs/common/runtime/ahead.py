@@ -6,10 +6,6 @@ from collections import deque
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass
-from typing import TypeVar
-
-T = TypeVar("T")
-R = TypeVar("R")
 
 THREADS = 4
 MOST_BYTES = 256 << 20
@@ -26,7 +22,7 @@ class Load:
     bytes: int
 
 
-def ahead(
+def ahead[T, R](
     items: Iterable[T],
     work: Callable[[T], R],
     load: Callable[[T], Load],

@@ -25,7 +25,7 @@ from collections import Counter
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from itertools import takewhile
-from typing import Generic, NoReturn, TypeVar
+from typing import NoReturn, TypeVar
 
 import pyarrow as pa
 
@@ -195,7 +195,7 @@ class Attempts:
         return self._begun.count(str(span))
 
 
-class Parts(Generic[T]):
+class Parts[T]:
     """A store for a unit's partial results, with one Parquet table for each finished range of records."""
 
     def __init__(

@@ -10,13 +10,10 @@ import threading
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import TypeVar
 
 from PIL import Image
 
 from nextscale.jobs.common.runtime.ahead import MOST_BYTES, Load, ahead
-
-R = TypeVar("R")
 
 _MAX_THREADS = 12
 """The maximum number of decoding threads per worker.
@@ -49,7 +46,7 @@ def decoding_threads(on_gpu: bool) -> int:
     return max(1, min(cores - 1, _MAX_THREADS)) if on_gpu else 1
 
 
-def prepare_ahead(
+def prepare_ahead[R](
     images: Iterable[AnyImage], prepare: Callable[[Image.Image], R], count: int, on_gpu: bool
 ) -> Iterator[R]:
     """Yield `prepare(image)` for each image in order, decoding and preparing up to `count` images ahead.

@@ -16,7 +16,7 @@ from collections import OrderedDict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from operator import itemgetter
-from typing import Any, Generic, TypeVar
+from typing import Any, TypeVar
 
 import numpy as np
 import pyarrow as pa
@@ -50,7 +50,7 @@ _FREE_ROWS = 200_000
 """The number of rows that may be loaded before `_ROWS_PER_LOOKUP` applies."""
 
 
-class Earlier(Generic[T]):
+class Earlier[T]:
     """An index from 64-bit record keys to results in earlier outputs. It is cheap to send to workers.
 
     Args:
@@ -188,7 +188,7 @@ def key_of(value: int | str) -> int:
     return value if isinstance(value, int) else int(value[:16], 16)
 
 
-def _load_or_empty(load: Callable[[str], Mapping[int, T]], uri: str) -> Mapping[int, T]:
+def _load_or_empty[T](load: Callable[[str], Mapping[int, T]], uri: str) -> Mapping[int, T]:
     try:
         return load(uri)
     except _UNREADABLE:

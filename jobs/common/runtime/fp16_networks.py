@@ -10,7 +10,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from functools import cache
-from typing import Any
+from typing import Any, cast
 
 import torch
 from torch import Tensor, nn
@@ -35,7 +35,7 @@ class Fp16Network(nn.Module):
             for row, is_finite in enumerate(outputs_BCHW.isfinite().flatten(1).all(1).tolist()):
                 if not is_finite:
                     outputs_BCHW[row : row + 1] = super().forward(inputs_BCHW[row : row + 1])
-        return outputs_BCHW
+        return cast(Tensor, outputs_BCHW)
 
 
 def is_safe_in_fp16(autoencoder: Mapping[str, Any] | None) -> bool:

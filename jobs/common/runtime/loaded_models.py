@@ -8,15 +8,13 @@ holds the models of one stage at a time.
 from __future__ import annotations
 
 from collections.abc import Callable, Hashable
-from typing import Any, TypeVar
-
-Model = TypeVar("Model")
+from typing import Any
 
 _stage: str | None = None
 _models: dict[Hashable, Any] = {}
 
 
-def keep_loaded(key: Hashable, load: Callable[[], Model]) -> Model:
+def keep_loaded[Model](key: Hashable, load: Callable[[], Model]) -> Model:
     """Return the model that this worker already has under `key`, or else call `load` and keep its result.
 
     Outside a worker, nothing is kept.

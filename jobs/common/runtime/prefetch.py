@@ -9,7 +9,7 @@ import signal
 import threading
 from collections.abc import Callable, Generator, Iterable
 from itertools import chain, islice
-from typing import Any, TypeVar
+from typing import Any
 
 import torch
 from torch.utils.data import DataLoader, Dataset
@@ -19,16 +19,13 @@ from nextscale.infra.hardware.loader_memory import count_fitting_loaders, count_
 from nextscale.infra.hardware.machines import count_cores
 from nextscale.jobs.common.runtime.batch_runner import can_use_gpu
 
-T = TypeVar("T")
-R = TypeVar("R")
-
 MOST_WORKERS = 16
 
 _COPIES_PER_WORKER = 4
 """The results that one worker accounts for: two that wait, and one that it holds both built and pickled."""
 
 
-def load_ahead(load: Callable[[T], R], items: Iterable[T], workers: int) -> Generator[R, None, None]:
+def load_ahead[T, R](load: Callable[[T], R], items: Iterable[T], workers: int) -> Generator[R]:
     """Yield `load(item)` for each item in order, with worker processes loading up to two items each ahead.
 
     If this process has a GPU, tensors are returned in pinned memory.

@@ -5,9 +5,6 @@ from __future__ import annotations
 import threading
 from collections import deque
 from collections.abc import Callable, Generator, Iterable
-from typing import TypeVar
-
-T = TypeVar("T")
 
 MAX_BYTES = 64 << 20
 """The size of the waiting items at which reading pauses."""
@@ -16,7 +13,7 @@ _MIN_ITEM_BYTES = 16 << 10
 """The size that even an empty item counts for, which bounds the number of waiting items."""
 
 
-def read_ahead(items: Iterable[T], size_of: Callable[[T], int]) -> Generator[T, None, None]:
+def read_ahead[T](items: Iterable[T], size_of: Callable[[T], int]) -> Generator[T]:
     """Yield the items in order, while a thread reads the next ones. `size_of` gives an item's bytes.
 
     An error is raised after the items that precede it. Closing the generator ends the thread.

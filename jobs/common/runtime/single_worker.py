@@ -57,7 +57,7 @@ class LoneWorker:
         try:
             self._channel.send_bytes(pickled)
             result, trace = self._channel.recv()
-        except (EOFError, OSError):
+        except EOFError, OSError:
             raise WorkerDiedError from None
         if trace:
             raise RuntimeError(f"a worker cannot start its work\n{trace}")

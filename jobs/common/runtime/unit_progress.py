@@ -11,12 +11,9 @@ from __future__ import annotations
 import threading
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from typing import TypeVar
 
 from nextscale.infra.files import storage
 from nextscale.infra.reporter import Reporter
-
-T = TypeVar("T")
 
 FOLDER = "in_progress"
 """The subfolder of a job's output that holds the progress files of running units."""
@@ -86,7 +83,7 @@ def count_reused(records: int = 1) -> None:
         unit.reused += records
 
 
-def track(items: Iterable[T], total: int | None = None) -> Iterator[T]:
+def track[T](items: Iterable[T], total: int | None = None) -> Iterator[T]:
     """Yield the items, and report each as finished with `advance_to` when the next one is requested."""
     for done, item in enumerate(items, 1):
         yield item

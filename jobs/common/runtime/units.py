@@ -26,7 +26,7 @@ from collections.abc import Callable, Generator, Mapping, Sequence
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import ray
 from ray import cloudpickle
@@ -50,8 +50,6 @@ from nextscale.jobs.common.runtime.loaded_models import switch_stage
 from nextscale.jobs.common.runtime.single_worker import LoneWorker, WorkerDiedError
 from nextscale.jobs.common.runtime.unit_progress import JobCounter, tracking_unit
 
-P = TypeVar("P")
-
 ALL_CORES = Resources()
 
 TRIES = 5
@@ -68,7 +66,7 @@ _POLL_SECONDS = 0.25
 
 
 @dataclass(frozen=True)
-class Unit(Generic[P]):
+class Unit[P]:
     """A piece of work that is run and retried on its own.
 
     `name` is unique within the stage. `size` is the unit's weight in the progress bar.
@@ -106,10 +104,10 @@ _DEATHS = (
     ray.exceptions.ActorUnavailableError,
 )
 _Outcome = _Success | UserError | _Failure
-_Outcomes = Generator[tuple[Unit[Any], _Outcome], None, None]
+_Outcomes = Generator[tuple[Unit[Any], _Outcome]]
 
 
-def run_units(
+def run_units[P](
     output: Output,
     units: Sequence[Unit[P]],
     work: Callable[..., Any],

@@ -12,7 +12,7 @@ from collections.abc import Callable, Generator, Iterable, Sequence
 from contextlib import closing, suppress
 from dataclasses import dataclass, replace
 from functools import partial, wraps
-from typing import Any, Generic, ParamSpec, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 import torch
 from pydantic import BaseModel
@@ -30,13 +30,11 @@ from nextscale.jobs.common.training.process_group import Ending, PastMetrics, Pa
 from nextscale.jobs.common.training.reporting.publish import Row, loss_names, to_table
 from nextscale.jobs.common.training.reporting.run_files import OVERFLOW_METRIC, SCALE_METRIC, name_of
 
-S = TypeVar("S", bound=BaseModel)
 D = TypeVar("D")
-P = ParamSpec("P")
 
 
 @dataclass(frozen=True)
-class Task(Generic[S]):
+class Task[S: BaseModel]:
     """The part of a `JobSpec` that the training workers need, as a plain dataclass that can be pickled."""
 
     output: str
@@ -63,7 +61,7 @@ class Task(Generic[S]):
     """A function that generates sample images with the model, and returns PNG bytes keyed by prompt."""
 
 
-def task_of(spec: JobSpec[S], origin: str | None = None) -> Task[S]:
+def task_of[S: BaseModel](spec: JobSpec[S], origin: str | None = None) -> Task[S]:
     """Build the `Task` for the training workers from a job's spec.
 
     Without an `origin`, the name of the output folder is used. That name is the fingerprint of all settings
@@ -81,7 +79,7 @@ def task_of(spec: JobSpec[S], origin: str | None = None) -> Task[S]:
     )
 
 
-def sharing_task(spec: JobSpec[S], settings: dict[str, Any]) -> Task[S]:
+def sharing_task[S: BaseModel](spec: JobSpec[S], settings: dict[str, Any]) -> Task[S]:
     """Build a `Task` whose checkpoints can be shared with other runs that are identical up to some step.
 
     Args:
@@ -122,7 +120,7 @@ class Trainer(Protocol[D]):
         """Restore the newest checkpoint, or start from scratch. Return the metrics of the completed steps."""
         ...
 
-    def load(self, steps: range) -> Generator[D, None, None]:
+    def load(self, steps: range) -> Generator[D]:
         """Yield this process's training data for each of the given steps."""
         ...
 
@@ -152,7 +150,7 @@ class Trainer(Protocol[D]):
         ...
 
 
-def ends_on_shared_error(loop: Callable[P, Ending]) -> Callable[P, Ending]:
+def ends_on_shared_error[**P](loop: Callable[P, Ending]) -> Callable[P, Ending]:
     """Make a training loop return a `SharedError` instead of raising it, so that no worker is restarted."""
 
     @wraps(loop)
@@ -166,7 +164,7 @@ def ends_on_shared_error(loop: Callable[P, Ending]) -> Callable[P, Ending]:
 
 
 @ends_on_shared_error
-def train_to_end(
+def train_to_end[D](
     world: World,
     trainer: Trainer[D],
     steps: int,

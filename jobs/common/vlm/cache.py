@@ -57,7 +57,7 @@ def read_answer(folder: str | None, name: str, question: Question[A]) -> Reply[A
         answer = question.answer.model_validate(entry.answer)
     except NewerFormatError:
         raise
-    except (ValidationError, UserError):
+    except ValidationError, UserError:
         return None
     return Reply(
         question.key,

@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from datetime import UTC, datetime
 from email.utils import parsedate_to_datetime
 from functools import cache
-from typing import Any, Generic, cast
+from typing import Any, cast
 
 import httpx2
 from openai import APIStatusError, AsyncOpenAI, DefaultAsyncHttpxClient, OpenAIError
@@ -68,7 +68,7 @@ class _TooLongError(Exception):
 
 
 @dataclass(frozen=True)
-class Outcome(Generic[A]):
+class Outcome[A: BaseModel]:
     """The result of one HTTP request: an answer or a problem, with the token counts.
 
     `wait` is the delay in seconds that the server requested before the next request, if any.
@@ -420,7 +420,7 @@ def _retry_after(headers: Mapping[str, str], settings: OpenAiEndpoint) -> float 
     except ValueError:
         try:
             seconds = (parsedate_to_datetime(value) - datetime.now(UTC)).total_seconds()
-        except (ValueError, TypeError, OverflowError):
+        except ValueError, TypeError, OverflowError:
             return None
     if math.isnan(seconds):
         return None

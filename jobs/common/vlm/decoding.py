@@ -89,7 +89,7 @@ class Writer:
         """The text of all tokens generated so far, including any unfinished sentence."""
         return self._decode(self.tokens).strip()
 
-    def _write(self, space: str) -> Generator[int, None, None]:
+    def _write(self, space: str) -> Generator[int]:
         fields = self._answer.model_fields
         if len(fields) == 1 and is_free(self._answer):
             self.text = yield from self._write_free_text(self._style.max_tokens, one_line=False)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Generic, Literal, Protocol, TypeVar
+from typing import Literal, Protocol, TypeVar
 
 from pydantic import BaseModel
 
@@ -26,7 +26,7 @@ Problem = Literal["refused", "malformed", "unreachable", "no_answer"]
 
 
 @dataclass(frozen=True)
-class Question(Generic[A]):
+class Question[A: BaseModel]:
     """One question to a vision-language model, about images, text or both.
 
     Args:
@@ -57,7 +57,7 @@ class Question(Generic[A]):
 
 
 @dataclass(frozen=True)
-class Reply(Generic[A]):
+class Reply[A: BaseModel]:
     """The reply to a VLM question, with either an answer or the problem that prevented one.
 
     The token counts cover all attempts that led to the reply, even if it comes from the cache. `attempts`

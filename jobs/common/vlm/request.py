@@ -4,10 +4,11 @@ from __future__ import annotations
 
 import re
 from dataclasses import dataclass, field
-from typing import Any, Generic
+from typing import Any
 
 from openai import pydantic_function_tool
 from PIL import Image
+from pydantic import BaseModel
 
 from nextscale.infra.outputs.manifest import digest
 from nextscale.jobs.common.fingerprints.places import as_compared
@@ -41,7 +42,7 @@ Message = dict[str, Any]
 
 
 @dataclass(frozen=True)
-class Request(Generic[A]):
+class Request[A: BaseModel]:
     """A question that is ready to send to a model. Its images are decoded and downscaled only when needed."""
 
     question: Question[A]

@@ -50,8 +50,10 @@ class StartedVlm:
         self.close = self._process.close
         """Stop the server and wait for it to exit. This also happens when nothing refers to the server."""
         endpoint = OpenAiEndpoint(
-            **settings.model_dump(include={*Asked.model_fields, "extra_body"})
-            | {"model": self._process.name},
+            **{
+                **settings.model_dump(include={*Asked.model_fields, "extra_body"}),
+                "model": self._process.name,
+            },
             base_url=f"http://{_HOST}:{self._process.port}/v1",
             api_key=None,
             concurrency=settings.batch_size,

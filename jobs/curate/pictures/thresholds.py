@@ -8,13 +8,11 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from nextscale.infra.config.section import Section
 from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.jobs.curate.pictures.settings import AUTO
-
-S = TypeVar("S", bound=Section)
 
 ENCODER: Final = "encoder"
 """The manifest metadata key that records which image encoder computed the embeddings.
@@ -63,7 +61,7 @@ def encoder_figures(embedded: str, limits: Section) -> dict[str, Any]:
     return {ENCODER: read_manifest(embedded).metadata.get(ENCODER, unnamed)}
 
 
-def with_thresholds(limits: S, metadata: Mapping[str, Any]) -> S:
+def with_thresholds[S: Section](limits: S, metadata: Mapping[str, Any]) -> S:
     """Return a copy of `limits` in which each `auto` is replaced by the threshold for the encoder.
 
     The encoder's name is read from `metadata`, which is a manifest's metadata.

@@ -73,7 +73,7 @@ class Unlicensed:
 
     def __call__(self, metadata: Sequence[Mapping[str, Any]], names: Sequence[str]) -> list[tuple[bool, str]]:
         """Return, for each record, whether its licence is disallowed, and the licence's name."""
-        found = map(self._licence, metadata, names)
+        found = map(self._licence, metadata, names, strict=False)
         return [(self._allow is not None and not is_among(one, self._allow), one) for one in found]
 
     def _licence(self, metadata: Mapping[str, Any], name: str) -> str:

@@ -156,7 +156,7 @@ def pairs_within(
         standouts.append(standout_P)
     first_P, second_P = np.concatenate(sides, axis=1)
     ids, swaps = [], []
-    for first, second in zip(first_P, second_P, strict=True):
+    for first, second in zip(first_P.tolist(), second_P.tolist(), strict=True):
         ids.append(pair_id(checksums[first], checksums[second]))
         # Order by checksum, so that names and locations do not matter. Then swap if the id's last bit is set.
         swaps.append((checksums[first] > checksums[second]) ^ bool(ids[-1] & 1))

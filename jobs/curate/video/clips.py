@@ -132,7 +132,7 @@ def _split_until_reshaped(
                     "candidates": recording.choose_candidates(*span),
                     "signature": recording.cut_signature(*span),
                 }
-                clip = Clip(**vars(clip) | found)
+                clip = Clip(**{**vars(clip), **found})
             clips.append(cropped(clip, _find_content_box(clip, usual)) if crop_bars else clip)
     return clips, opened.damage, opened.reshaped
 
@@ -164,12 +164,12 @@ def clips_of_spans(
 
 def cropped(clip: VideoRecord, box: Box | None) -> VideoRecord:
     """Return a copy of a clip that is cropped to `box` when opened, or the clip itself if `box` is None."""
-    return Clip(**vars(clip) | {"box": box}) if box else clip
+    return Clip(**{**vars(clip), "box": box}) if box else clip
 
 
 def resized(clip: VideoRecord, size: Size | None) -> VideoRecord:
     """Return a copy of a clip that is decoded at `size` when opened, or the clip itself if `size` is None."""
-    return Clip(**vars(clip) | {"size": size}) if size else clip
+    return Clip(**{**vars(clip), "size": size}) if size else clip
 
 
 def box_of(clip: VideoRecord) -> Box | None:

@@ -110,7 +110,7 @@ def _rank_clips(scores: pa.Table, measure: str, reasons: list[str | None]) -> np
     values, rated = scores[measure].to_numpy(), np.asarray(scores["rated"], bool)
     ours = np.sort(values[~rated & np.array([reason is None for reason in reasons], bool)])
     better = len(ours) - np.searchsorted(ours, values, side="right")
-    return np.where(rated, 0.0, np.minimum(1.0, (better + 1) / max(len(ours), FEW)))
+    return np.asarray(np.where(rated, 0.0, np.minimum(1.0, (better + 1) / max(len(ours), FEW))))
 
 
 def _find_duplicates(scores: pa.Table, reasons: list[str | None], limits: Duplicates) -> dict[int, int]:

@@ -135,6 +135,6 @@ def _trim_window(window: Sequence[Thumbnail]) -> Transition:
     moved_NYX = np.stack([one.cells_yx for one in window]) - window[0].cells_yx
     done_N = (moved_NYX * moved_NYX[-1]).sum(axis=(1, 2)) / (moved_NYX[-1] ** 2).sum()
     half = int(np.argmax(done_N >= 0.5))
-    start = np.flatnonzero(done_N[:half] <= _EDGE)[-1]
+    start = int(np.flatnonzero(done_N[:half] <= _EDGE)[-1])
     end = half + int(np.argmax(done_N[half:] >= 1 - _EDGE))
     return Transition(window[start].time, window[end].time, (window[0].time, window[-1].time))

@@ -121,7 +121,7 @@ class Order:
         if not self.abandoned:
             self._loop.call_soon_threadsafe(self._events.put_nowait, event)
 
-    async def place(self, models: Models) -> tuple[Accepted, AsyncGenerator[Event, None]]:
+    async def place(self, models: Models) -> tuple[Accepted, AsyncGenerator[Event]]:
         """Submit this client request to the generation backend, and wait until it is accepted.
 
         Return the `Accepted` event, and a generator of the remaining events. Closing that generator cancels
@@ -133,7 +133,7 @@ class Order:
         events = self._listen(models)
         return await anext(events), events
 
-    async def _listen(self, models: Models) -> AsyncGenerator[Any, None]:
+    async def _listen(self, models: Models) -> AsyncGenerator[Any]:
         # Keep a reference, because the event loop holds its tasks only weakly.
         self._writing = asyncio.create_task(self._write(models))
         try:

@@ -120,6 +120,6 @@ def retry_after(value: str | None) -> float | None:
         return float(text[:9])
     try:
         date = email.utils.parsedate_to_datetime(text)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
     return max(0.0, date.timestamp() - time.time())

@@ -11,10 +11,7 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 from functools import lru_cache
-from typing import TypeVar
 from unicodedata import normalize
-
-T = TypeVar("T")
 
 # fmt: off
 PICTURES = frozenset({
@@ -74,7 +71,7 @@ def is_page(path: str) -> bool:
     return ending in MARKDOWN or ending in HTML
 
 
-def of_kind(kind: frozenset[str], files: Sequence[T], ending: Callable[[T], str]) -> list[T]:
+def of_kind[T](kind: frozenset[str], files: Sequence[T], ending: Callable[[T], str]) -> list[T]:
     """Select the images or videos among files that share a stem. `kind` is `PICTURES` or `VIDEOS`.
 
     If no file has an extension in `kind`, return the files that are neither known data files nor images.

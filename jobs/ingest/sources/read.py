@@ -11,7 +11,7 @@ import importlib
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from itertools import islice
-from typing import Any, Protocol, TypeVar, cast
+from typing import Any, Protocol, cast
 
 from nextscale.infra.files import storage
 from nextscale.infra.files.storage import FileInfo
@@ -69,9 +69,6 @@ A module is imported only when a source needs it.
 
 SAMPLE_ROWS = 256
 _ANY_SIZE = 1 << 30
-
-R = TypeVar("R", bound=AnyRecord)
-N = TypeVar("N", bound=AnyRecord | Link)
 
 
 class Reader(Protocol):
@@ -202,7 +199,7 @@ def has_changed_files(source: Source, shard: Shard) -> bool:
     return root is not None and any(map(has_changed, _with_locations(shard, root).files))
 
 
-def _read(
+def _read[R: AnyRecord](
     kind: type[R], source: Source, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
 ) -> Iterator[R]:
     one, root = part_of(source, shard.part), root_of_part(source, shard.part)
@@ -222,14 +219,14 @@ def _read(
         yield record
 
 
-def _select(source: OneSource, shard: Shard, records: Iterator[N]) -> Iterator[N]:
+def _select[N: AnyRecord | Link](source: OneSource, shard: Shard, records: Iterator[N]) -> Iterator[N]:
     # The reader of `kind: table` selects its rows itself.
     if isinstance(source, Listed) and not isinstance(source, kinds.TableSource):
         records = map(RowSelector(source, shard).select, records)
     return map(_without_marks, map(reject_left_out, records))
 
 
-def _without_marks(record: N) -> N:
+def _without_marks[N: AnyRecord | Link](record: N) -> N:
     """Return a record without the markers of other tools in its caption, or in those of its spans."""
     changes: dict[str, Any] = {}
     if (
@@ -251,7 +248,7 @@ def _with_locations(shard: Shard, root: Root) -> Shard:
     return replace(shard, files=tuple(files))
 
 
-def _with_names(record: N, root: Root) -> N:
+def _with_names[N: AnyRecord | Link](record: N, root: Root) -> N:
     """Return a record with the locations in its `source`, `detail` and `group` converted to names."""
     named: dict[str, str] = {"source": root.name(record.source)}
     if record.detail is not None:

@@ -5,7 +5,7 @@ docs/reference/source-kinds.md lists every kind of source.
 
 from __future__ import annotations
 
-from typing import Annotated, Any, ClassVar, Generic, Literal, Self, TypeVar
+from typing import Annotated, Any, ClassVar, Literal, Self
 
 from pydantic import (
     AfterValidator,
@@ -806,10 +806,8 @@ AnyTableSource = (
 
 # Families ------------------------------------------------------------------------------------
 
-S = TypeVar("S")
 
-
-class Mix(Section, Generic[S]):
+class Mix[S](Section):
     """A combination of several sources for one family. A record's subset starts with the name of its part."""
 
     kind: Literal["mix"] = "mix"
@@ -929,10 +927,7 @@ class FetchSettings(Section):
     source: Source
 
 
-K = TypeVar("K", bound=Section)
-
-
-def without_fetch(source: K) -> K:
+def without_fetch[K: Section](source: K) -> K:
     """Return a source with its download settings reset to the defaults.
 
     Stages after the download use this, because they do not depend on how the images were downloaded.

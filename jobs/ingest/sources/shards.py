@@ -12,7 +12,7 @@ from dataclasses import dataclass, field, replace
 from itertools import groupby
 from operator import itemgetter
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pyarrow as pa
 
@@ -25,8 +25,6 @@ from nextscale.infra.outputs.manifest import FileEntry, Output, digest, read_tab
 from nextscale.jobs.ingest.sources.listings.entries import FileWithFacts, facts_of
 from nextscale.jobs.ingest.sources.places import root_of_part
 from nextscale.jobs.ingest.sources.settings import JsonlSource, Source, part_of
-
-T = TypeVar("T")
 
 SHARDS = "data/shards.parquet"
 
@@ -77,7 +75,7 @@ class Shard:
     """The home from whose listing the shard was read, if any."""
 
 
-def in_parts(items: Iterable[T], size: int, key: Callable[[T], object]) -> Iterator[list[T]]:
+def in_parts[T](items: Iterable[T], size: int, key: Callable[[T], object]) -> Iterator[list[T]]:
     """Yield the items in chunks of `size`, extending a chunk to keep neighbours with equal keys together."""
     part: list[T] = []
     for item in items:
@@ -168,7 +166,7 @@ def _content(file: FileInfo, path: Path) -> str:
         if not isinstance(file, FileWithFacts):
             return checksum(path)
         return digest([file.facts, None if "reason" in facts_of(file) else checksum(path)])
-    except (FileNotFoundError, NotADirectoryError, UserError):
+    except FileNotFoundError, NotADirectoryError, UserError:
         if path.exists():
             raise
         return "vanished"

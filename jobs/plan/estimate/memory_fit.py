@@ -125,7 +125,7 @@ def _drop_unchanged(section: BaseModel, changes: Changes) -> Changes:
     return {key: new for key, new in changes.items() if reduce(getattr, key.split("."), section) != new}
 
 
-def _apply_changes(section: S, changes: Changes) -> S:
+def _apply_changes[S: BaseModel](section: S, changes: Changes) -> S:
     for key, value in changes.items():
         name, _, inner = key.partition(".")
         new: Any = _apply_changes(getattr(section, name), {inner: value}) if inner else value

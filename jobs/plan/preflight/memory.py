@@ -8,7 +8,6 @@ from __future__ import annotations
 import os
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from typing import TypeVar
 
 from pydantic import BaseModel
 
@@ -18,8 +17,6 @@ from nextscale.infra.hardware.out_of_memory import raise_unless_check_is_off
 from nextscale.jobs.common.fingerprints.shipped_models import find_shipped
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.plan.estimate.gpu_cards import H100, Hardware, parse_card, weakest_card
-
-S = TypeVar("S", bound=BaseModel)
 
 CARD_VARIABLE = "NEXTSCALE_CARD"
 
@@ -82,7 +79,9 @@ def _add_language_models(
     return UserError(problem.what, problem.where, f"{problem.fix}. {suggestion}") if suggestion else problem
 
 
-def fit_job(recipe: Recipe, key: str, settings: S, hardware: Hardware) -> tuple[S, list[str], list[str]]:
+def fit_job[S: BaseModel](
+    recipe: Recipe, key: str, settings: S, hardware: Hardware
+) -> tuple[S, list[str], list[str]]:
     """Choose a job's unset memory settings for the hardware, and return (settings, log lines, warnings).
 
     The log lines list the settings that were chosen.

@@ -54,7 +54,7 @@ class Destination:
         """Finish an interrupted `publish`, and return the receipt if any of the dataset's files are there."""
         try:
             receipt = Receipt.model_validate_json(self._receipt.read_bytes())
-        except (FileNotFoundError, ValidationError):
+        except FileNotFoundError, ValidationError:
             return None
         self._move_into_place()
         return receipt if any((self._folder / file).exists() for file in receipt.files) else None

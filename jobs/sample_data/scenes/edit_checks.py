@@ -57,7 +57,7 @@ def check_edit(
         return is_placed and _looks_alike(expected, region)
 
     orders = itertools.permutations(found.regions) if len(found.regions) == len(wanted.regions) else ()
-    return any(all(map(matches, wanted.regions, order)) for order in orders)
+    return any(all(map(matches, wanted.regions, order, strict=False)) for order in orders)
 
 
 def _check_lighting(old: Found, instruction: str, found: Found) -> bool:

@@ -186,7 +186,7 @@ def _outlines() -> tuple[list[str], Array, Array]:
             cover_HW = np.asarray(cv2.GaussianBlur(cover_HW, (0, 0), softness * SIDE), np.float32)
         kinds.append(kind)
         patches.append(_patch(cover_HW))
-        sides.append(side * SIDE / np.sqrt(cover_HW.sum()))
+        sides.append(float(side * SIDE / np.sqrt(cover_HW.sum())))
     return kinds, np.stack(patches), np.array(sides, np.float32)
 
 

@@ -162,7 +162,7 @@ class DiffusionTrainer(PlainTrainer):
         schedule, numbers = self._data.order.batch(step)
         return Batch(schedule, [numbers[place] for place in self._places()])
 
-    def load(self, steps: range) -> Generator[Tensor, None, None]:
+    def load(self, steps: range) -> Generator[Tensor]:
         """Return a generator of this worker's batches of images, one batch for each step."""
         workers = decoding_workers(self._data.order.buckets)
         return self._data.pictures.batches(map(self._share, steps), workers)

@@ -14,7 +14,6 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from itertools import islice
-from typing import TypeVar
 
 import numpy as np
 import numpy.typing as npt
@@ -52,7 +51,6 @@ An edit must start from the true image, and an answer must be about the true ima
 """
 
 BatchSize = Callable[[ScaleSchedule], int]
-P = TypeVar("P", bound=Picture)
 
 
 @dataclass(frozen=True)
@@ -82,7 +80,7 @@ def _round_down(images: int) -> int:
     return 1 << (max(1, images).bit_length() - 1)
 
 
-def bucketed(pictures: Iterable[P], size: BatchSize) -> Iterator[list[P]]:
+def bucketed[P: Picture](pictures: Iterable[P], size: BatchSize) -> Iterator[list[P]]:
     """Group images into batches with the same schedule, self-correction and views.
 
     Each batch is yielded as soon as it is full, and the incomplete batches are yielded last.
@@ -199,7 +197,7 @@ class PictureEncoder:
 
 
 def _as_codes(found: tuple[Tensor, Tensor]) -> Iterator[Codes]:
-    return map(Codes, *(codes_BN.cpu().numpy().astype(np.uint16) for codes_BN in found))
+    return map(Codes, *(codes_BN.cpu().numpy().astype(np.uint16) for codes_BN in found), strict=False)
 
 
 def to_pixels(pictures: Sequence[npt.NDArray[np.uint8]], device: Device) -> Tensor:

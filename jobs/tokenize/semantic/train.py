@@ -184,7 +184,7 @@ class SemanticTrainer(PlainTrainer):
         every = batches(self._trained.captions, self._size, self._task.seed)
         return islice(every, steps.start, steps.stop)
 
-    def load(self, steps: range) -> Generator[tuple[Tensor, Tensor], None, None]:
+    def load(self, steps: range) -> Generator[tuple[Tensor, Tensor]]:
         """Yield the images and the caption token ids for each step."""
         return ((self._trained.images(n), self._trained.ids_NT[n]) for n in self._batches(steps))
 
@@ -296,7 +296,7 @@ def evaluate(encoder: Siglip2Model, pairs: Pairs, output: Output) -> dict[str, f
     sheet = contact_sheet(to_images(pairs.images(every[:SHOWN])), captions, title=title)
     output.picture("nearest_captions", sheet)
     return {
-        "retrieval": sum(map(int.__eq__, nearest, every)) / len(pairs),
+        "retrieval": sum(map(int.__eq__, nearest, every, strict=False)) / len(pairs),
         "retrieval_chance": 1 / len(pairs),
         "held_out_loss": float(sigmoid_loss(encoder, images_ND, texts_ND)),
         "compared": len(pairs),

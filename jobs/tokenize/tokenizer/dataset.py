@@ -13,7 +13,7 @@ from collections import defaultdict
 from collections.abc import Callable, Generator, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cache, lru_cache, partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import numpy as np
 import numpy.typing as npt
@@ -36,7 +36,6 @@ from nextscale.jobs.curate.t2i.tar_offsets import documents_in
 from nextscale.jobs.tokenize.tokenizer.image_table import ImageTable
 from nextscale.model.scales import ScaleSchedule, nearest
 
-T = TypeVar("T")
 Indices = npt.NDArray[np.int64]
 
 CACHE_BYTES = 512 * 2**20
@@ -75,7 +74,7 @@ def find_first_images(folders: Sequence[str], training: int = 0) -> ImageTable:
     return ImageTable(folders, max(training + HELD_OUT_MOST, round(HELD_OUT_MOST / HELD_OUT_SHARE)))
 
 
-def find_documents(folders: Sequence[str], keep: Callable[[Document], T]) -> list[tuple[PictureRef, T]]:
+def find_documents[T](folders: Sequence[str], keep: Callable[[Document], T]) -> list[tuple[PictureRef, T]]:
     """Return (image reference, `keep(document)`) for every image in the given `t2i/captioned` outputs.
 
     The pairs are sorted by sample id, like the result of `find_pictures`.
@@ -116,7 +115,7 @@ class Pictures:
         pixels_BHW3 = np.stack([self._pixels(number, batch.schedule, reduces) for number in batch.numbers])
         return self._to_device(torch.from_numpy(pixels_BHW3))
 
-    def batches(self, batches: Iterable[Batch], workers: int) -> Generator[Tensor, None, None]:
+    def batches(self, batches: Iterable[Batch], workers: int) -> Generator[Tensor]:
         """Yield each batch's image tensor, prefetched by `workers` processes (0: decoded in this one)."""
         if workers == 0:
             yield from map(self.batch, batches)

@@ -215,7 +215,7 @@ def _load(cascade: str) -> Any:
 
 
 def _agree(box: Box, other: Box) -> bool:
-    both = Box(*map(max, box[:2], other[:2]), *map(min, box[2:], other[2:]))
+    both = Box(*map(max, box[:2], other[:2], strict=True), *map(min, box[2:], other[2:], strict=False))
     return both.area >= _AGREEMENT * min(box.area, other.area)
 
 

@@ -51,7 +51,8 @@ class ImageTable(Sequence[PictureRef]):
 
     def is_in(self, *splits: str | None) -> npt.NDArray[np.bool_]:
         """Return a mask [N] of the images that belong to one of the splits."""
-        return np.array([group.split in splits for group in self._groups], bool).take(self.rows_N["group"])
+        is_chosen = [group.split in splits for group in self._groups]
+        return np.asarray(np.take(is_chosen, self.rows_N["group"]), bool)
 
     def iter_sizes(self, numbers: Iterable[int]) -> Iterator[tuple[int, int, int]]:
         """Yield the index, the width and the height of some images, without building their references."""

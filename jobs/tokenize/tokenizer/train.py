@@ -226,7 +226,7 @@ class TokenizerTrainer(PlainTrainer):
         share = len(numbers) // self._world.size
         return Batch(schedule, numbers[self._world.rank * share : (self._world.rank + 1) * share])
 
-    def load(self, steps: range) -> Generator[Tensor, None, None]:
+    def load(self, steps: range) -> Generator[Tensor]:
         """Yield this process's images for each step."""
         return self._pictures.batches(map(self._local_batch, steps), decoding_workers(self._order.buckets))
 

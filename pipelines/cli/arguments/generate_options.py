@@ -5,7 +5,7 @@ from __future__ import annotations
 import inspect
 from collections.abc import Callable
 from pathlib import Path
-from typing import Annotated, Any, TypeVar
+from typing import Annotated, Any
 
 from typer import Argument, BadParameter, Option
 
@@ -96,10 +96,8 @@ Dtype = Annotated[
     ),
 ]
 
-_Command = TypeVar("_Command", bound=Callable[..., None])
 
-
-def with_sampling_flags(command: _Command) -> _Command:
+def with_sampling_flags[Command: Callable[..., None]](command: Command) -> Command:
     """Give a command a flag for each sampling option, by changing the signature that Typer reads.
 
     The command receives the options in `**kwargs`.

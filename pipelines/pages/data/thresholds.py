@@ -202,7 +202,9 @@ def slider(rule: Rule, values_N: Floats, limits: Section) -> Slider:
     ends = {float(np.floor(low * 1000) / 1000), float(np.ceil(high * 1000) / 1000)}
     stops = sorted({value for value in inner if low < value < high} | ends | ({limit} - {None}))
     counts = np.histogram(finite_N, stops)[0]
-    return Slider(rule, limit, whole, stops, (np.log1p(counts) / np.log1p(max(1, counts.max()))).tolist())
+    return Slider(
+        rule, limit, whole, stops, (np.log1p(counts) / np.log1p(max(1, int(counts.max())))).tolist()
+    )
 
 
 @routes.get("")
@@ -343,7 +345,8 @@ def _measure(
     """
     reasons = pa.array([rule.reason for rule in rules])
     unread = _WIDE_COLUMNS - {rule.measure for rule in rules} - ({"source"} if scores else set())
-    parts = [[np.empty(0, kind) for kind in (bool, np.int32, np.int32, *[float] * len(rules))]]
+    kinds = (bool, np.int32, np.int32, *[float] * len(rules))
+    parts: list[list[npt.NDArray[Any]]] = [[np.empty(0, kind) for kind in kinds]]
     for number, made in enumerate(outputs):
         start, own = 0, [_score_of(catalogues, one[number]) for one in scores]
         columns = [name for name in catalogues.columns(made) if name not in unread]

@@ -243,9 +243,9 @@ class Draft:
                 continue
         return setting
 
-    def _validate(
-        self, model: type[yaml_model.M], values: Values, layers: Sequence[Layer], context: dict[str, Any]
-    ) -> yaml_model.M:
+    def _validate[M: BaseModel](
+        self, model: type[M], values: Values, layers: Sequence[Layer], context: dict[str, Any]
+    ) -> M:
         file, settings = self.layers.file, _join(layers)
         # Only the settings of the present command are blamed on `--set`.
         earlier = {one.key: one.origin for one in settings if one not in self.given}

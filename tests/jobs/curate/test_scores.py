@@ -39,7 +39,7 @@ def test_measures_follow_their_definitions(seed: int) -> None:
     image = picture(seed)
     scores = measure(image)
     weights = (0.299, 0.587, 0.114)
-    grey = np.array([round(sum(map(mul, pixel, weights))) for pixel in pixels(image)])
+    grey = np.array([round(sum(map(mul, pixel, weights, strict=False))) for pixel in pixels(image)])
     assert scores["colourfulness"] == pytest.approx(colourfulness(image), rel=1e-4)
     assert scores["contrast"] == pytest.approx(statistics.pstdev(grey.tolist()), rel=1e-3)
     shares = np.bincount(grey) / grey.size

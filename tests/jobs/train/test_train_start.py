@@ -102,7 +102,7 @@ def test_a_mean_of_checkpoints_has_no_moments_and_is_read_only_when_asked_for(
 ) -> None:
     one, mean = (read_checkpoints(before.output, steps).tensors for steps in ([2], [2, 4]))
     monkeypatch.setattr(storage, "read_range", None)
-    name = next(iter(mean))
+    name = next(one for one in mean if "/" not in one)
     assert [f"{name}/exp_avg" in tensors for tensors in (one, mean)] == [True, False]
     assert mean.keys() < one.keys()
 

@@ -76,7 +76,7 @@ def test_a_transformer_reads_the_sums_of_the_tokenizer(tokenizer, mode):
     visual.codebook.weight.copy_(tokenizer.codebook())
     codes = torch.randint(64, (1, TEN.tokens), generator=torch.Generator().manual_seed(0))
     sums = [reference.summed(WEIGHTS, codes, TEN.grids, scales) for scales in range(1, 11)]
-    blocks = map(adaptive_avg_pool2d, sums, TEN.grids[1:]) if mode == "shifted" else sums[-1:]
+    blocks = map(adaptive_avg_pool2d, sums, TEN.grids[1:], strict=False) if mode == "shifted" else sums[-1:]
     wanted = torch.cat([block.flatten(2).mT[0] for block in blocks])
     read = []
     visual.widen.register_forward_pre_hook(lambda _, inputs: read.append(inputs[0].flatten(0, -2)))

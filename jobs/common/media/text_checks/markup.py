@@ -102,6 +102,6 @@ def _unwrap_json(text: str) -> str:
         return text
     try:
         ((key, value),) = json.loads(text).items()
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return text
     return value if isinstance(value, str) and key not in ("error", "detail", "message") else text

@@ -95,7 +95,7 @@ class Team:
         return ScalingConfig(num_workers=self.most, use_gpu=bool(self.gpus), resources_per_worker=share)
 
 
-def run_loop(
+def run_loop[T](
     loop: Loop[T],
     task: T,
     workers: int,
@@ -193,7 +193,7 @@ def _count_gpus() -> int:
     return int(ray.cluster_resources().get("GPU", 0))
 
 
-def _run_on_ray(loop: Loop[T], task: T, team: Team, output: str, here: World) -> Ending:
+def _run_on_ray[T](loop: Loop[T], task: T, team: Team, output: str, here: World) -> Ending:
     """Run a training loop on Ray Train workers, with restarts, and forward their reports to `here`."""
     # Ray Train is configured through environment variables.
     # Output paths may be relative to the user's working directory.

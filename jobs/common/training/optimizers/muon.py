@@ -10,12 +10,10 @@ from __future__ import annotations
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 import torch
 from torch import Tensor
-
-T = TypeVar("T", bound=Tensor)
 
 _COEFFICIENTS = (3.4445, -4.7750, 2.0315)
 _ITERATIONS = 5
@@ -61,7 +59,7 @@ class Muon(torch.optim.Muon):
         return torch._foreach_lerp(gradients, means, momentum)
 
 
-def group_by_shape(matrices: Sequence[T], stacked: bool) -> Iterator[list[T]]:
+def group_by_shape[T: Tensor](matrices: Sequence[T], stacked: bool) -> Iterator[list[T]]:
     """Yield the matrices in lists of one shape that fit into a stack, or one by one unless `stacked`."""
     shapes: defaultdict[torch.Size, list[T]] = defaultdict(list)
     for matrix_OI in matrices:

@@ -74,7 +74,9 @@ class EarlierDrops:
         structured dtype `kind` names a column of `data/looks.parquet` to read.
         """
         drops, firsts = np.unique(places >> 32, return_index=True)
-        folders = {self._rows_of(folder, kind): folder for folder in (self.folders[drop] for drop in drops)}
+        folders = {
+            self._rows_of(folder, kind): folder for folder in (self.folders[drop] for drop in drops.tolist())
+        }
         rows = np.split((places & 0xFFFFFFFF).astype(np.int64), firsts[1:])
         wanted = dict(zip(folders, rows, strict=True))
         return read_rows(wanted, kind, lambda uri: publish_rows(uri, _groups(folders[uri], kind)))

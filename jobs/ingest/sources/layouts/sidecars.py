@@ -28,7 +28,7 @@ def parse_info(data: bytes | None) -> dict[str, Any]:
     try:
         values = json.loads(data or b"")
         return {key: json_value(values[key]) for key in _INFO_KEYS if values.get(key) is not None}
-    except (ValueError, AttributeError, RecursionError):
+    except ValueError, AttributeError, RecursionError:
         return {UNREADABLE: "its .info.json is not a JSON object"}
 
 
@@ -41,6 +41,6 @@ def parse_sidecar(data: bytes | None) -> dict[str, Any]:
         return {UNREADABLE: f"its .json has more than {MAX_CAPTION_BYTES:,} bytes"}
     try:
         values = json_value(json.loads(decode_caption(data or b"")[0] or ""))
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         values = None
     return values if isinstance(values, dict) else {UNREADABLE: "its .json is not a JSON object"}

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from itertools import islice
-from typing import TypeVar
 
 from nextscale.jobs.ingest.sources.layouts.groups import groups_of
 from nextscale.jobs.ingest.sources.listings.entries import facts_of
@@ -14,8 +13,6 @@ from nextscale.jobs.ingest.sources.places import roots
 from nextscale.jobs.ingest.sources.read import read_pictures
 from nextscale.jobs.ingest.sources.settings import FolderSource, Mix, PluginSource, Source, fetch_of, part_of
 from nextscale.jobs.ingest.sources.shards import Shard, read_shards
-
-T = TypeVar("T")
 
 _SPREAD = 8
 """The number of drops, and of shards per drop, that are sampled to find out if a source has any caption.
@@ -77,5 +74,5 @@ def _check_listed_captions(shard: Shard) -> Iterator[bool]:
             )
 
 
-def _sample_evenly(items: Sequence[T]) -> Sequence[T]:
+def _sample_evenly[T](items: Sequence[T]) -> Sequence[T]:
     return items[:: max(1, -(-len(items) // _SPREAD))]

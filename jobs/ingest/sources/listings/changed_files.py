@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable, Iterator
-from typing import TypeVar
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
@@ -22,12 +21,10 @@ from nextscale.jobs.ingest.sources.listings.stamps import parse_version
 from nextscale.jobs.ingest.sources.places import Root
 from nextscale.jobs.ingest.sources.shards import Shard
 
-R = TypeVar("R", bound=AnyRecord | Link)
-
 CHANGED_DETAIL = "its file changed or vanished during the run"
 
 
-def make_changed_record(kind: Callable[..., R], source: str) -> R:
+def make_changed_record[R: AnyRecord | Link](kind: Callable[..., R], source: str) -> R:
     """Build a placeholder record of type `kind`, with the reason `source_changed`."""
     return kind(source, reason=SOURCE_CHANGED, detail=CHANGED_DETAIL)
 
@@ -47,7 +44,7 @@ def has_changed(file: FileInfo, *, compare_time: bool = True) -> bool:
         return False
     try:
         status = os.stat(file.uri)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         # Members of archives and rows of lists are listed too, although they are not files.
         is_member = os.path.isfile(file.uri.rpartition("#")[0])
         return not is_member and "reason" not in facts_of(file)
@@ -55,7 +52,7 @@ def has_changed(file: FileInfo, *, compare_time: bool = True) -> bool:
     return status.st_size != file.bytes or modified not in (None, status.st_mtime_ns)
 
 
-def tolerate_changes(
+def tolerate_changes[R: AnyRecord | Link](
     records: Iterator[R], kind: Callable[..., R], shard: Shard, root: Root, *, is_whole: bool
 ) -> Iterator[R]:
     """Yield a reader's records, marking a record `source_changed` if its file changed after the listing.

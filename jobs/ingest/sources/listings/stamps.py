@@ -157,14 +157,14 @@ def _compute_checksum(path: str) -> str | None:
     try:
         # Reading a device file might never end.
         return storage.sha256(path)[:16] if os.path.isfile(path) else None
-    except (UserError, OSError):
+    except UserError, OSError:
         return None
 
 
 def _find_stamp(path: str) -> _Stamp | None:
     try:
         status = os.stat(path)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     return _Stamp(status.st_ino, status.st_ctime_ns)
 

@@ -40,6 +40,6 @@ def _parse_header(text: str, is_toml: bool) -> Mapping[str, object] | None:
         return None
     try:
         values = tomllib.loads(text) if is_toml else safe_yaml.construct(safe_yaml.compose(text)) or {}
-    except (ValueError, RecursionError, yaml.YAMLError):
+    except ValueError, RecursionError, yaml.YAMLError:
         return None
     return values if isinstance(values, dict) else None

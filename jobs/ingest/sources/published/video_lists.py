@@ -221,6 +221,6 @@ def _times(cell: str) -> tuple[float, float] | None:
     """Parse a `timestamp` cell into a clip's start and end in seconds. Return None if it is invalid."""
     try:
         start, end = map(parse_seconds, ast.literal_eval(cell[:_MAX_TIMES]))
-    except (ValueError, TypeError, SyntaxError, MemoryError, RecursionError):
+    except ValueError, TypeError, SyntaxError, MemoryError, RecursionError:
         return None
     return (start, end) if 0 <= start < end < math.inf else None

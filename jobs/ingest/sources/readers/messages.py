@@ -98,7 +98,7 @@ def parse_rendered_chat(record: TextRecord, max_bytes: int) -> TextRecord:
     found = _record(record.source, {"messages": messages}, MESSAGE_KEYS, max_bytes)
     if not isinstance(found, ChatRecord):
         return replace(record, text=None, reason=found.reason, detail=found.detail)
-    return ChatRecord(**vars(record) | {"text": found.text, "turns": found.turns})
+    return ChatRecord(**{**vars(record), "text": found.text, "turns": found.turns})
 
 
 def _keys(source: MessagesSource) -> tuple[str, ...]:

@@ -48,7 +48,7 @@ def as_record(family: str, value: Any) -> AnyRecord:
         given |= {"caption": given.pop("instruction"), "metadata": metadata}
     fields = _join_parts(given.pop("parts")) if "parts" in given else {}
     fields |= {_FIELDS.get(key, key): _CONVERT[key](one) for key, one in given.items()}
-    return RECORD_TYPES[family](**{"source": ""} | fields)
+    return RECORD_TYPES[family](**{"source": "", **fields})
 
 
 def _content(value: Any) -> bytes:

@@ -62,7 +62,7 @@ def read(
 def _with_spans(video: VideoRecord, spans: Sequence[dict[str, Any]]) -> SpannedVideo:
     """Attach the spans that a list gives for a video. The video is shown with the caption of the first."""
     own = tuple(Span(**span) for span in spans)
-    return SpannedVideo(**vars(video) | {"caption": own[0].caption}, spans=own)
+    return SpannedVideo(**{**vars(video), "caption": own[0].caption}, spans=own)
 
 
 def _of_video(record: Record, video: bytes | str | None) -> VideoRecord:

@@ -271,7 +271,7 @@ def _caption(member: _Member | None, caption_key: str) -> tuple[str | None, str 
         return None if text and holds_boxes(text) else text, problem
     try:
         return json_caption(json.loads(text).get(caption_key))
-    except (ValueError, AttributeError, RecursionError):
+    except ValueError, AttributeError, RecursionError:
         return None, "caption_invalid"
 
 

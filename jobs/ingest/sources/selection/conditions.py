@@ -76,7 +76,7 @@ def _as_number(value: Any) -> float:
     """Convert a cell to a number, or to NaN, which fails every comparison."""
     try:
         return float(value)
-    except (TypeError, ValueError, OverflowError):
+    except TypeError, ValueError, OverflowError:
         return math.nan
 
 

@@ -20,7 +20,6 @@ from nextscale.jobs.ingest.sources.shards import Shard
 from nextscale.jobs.ingest.sources.tabular.columnar import columnar_files, read_schema
 
 R = TypeVar("R", bound=AnyRecord | Link)
-V = TypeVar("V")
 
 FAILS_CONDITION = "fails_condition"
 """The rejection reason of a row that does not meet a condition of the source's `where`."""
@@ -60,14 +59,14 @@ class RowSelector:
         return cast(R, replace(cast(Any, record), **changes)) if changes else record
 
 
-def _find_for_file(location: str, values: Mapping[str, V], default: V) -> V:
+def _find_for_file[V](location: str, values: Mapping[str, V], default: V) -> V:
     """Return the value for the listed file that is a record, or that contains the record."""
     while values and location and location not in values:
         location = location.rpartition("#")[0]
     return values.get(location, default)
 
 
-def reject_left_out(record: R) -> R:
+def reject_left_out[R: AnyRecord | Link](record: R) -> R:
     """Give a record the reason of its split, if that split is left out.
 
     A test record keeps its images or its text, so that curation can look for copies in the training data.

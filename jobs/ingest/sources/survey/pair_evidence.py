@@ -85,7 +85,7 @@ def _show_one_scene(first: FileInfo, second: FileInfo) -> bool:
         decoded = [decode_reduced(storage.read_bytes(file.uri), 4 * _SIDE) for file in (first, second)]
         one, other = (image.resize((_SIDE, _SIDE)) for image, _, _ in decoded)
         similarity = correlation(list(one.convert("L").tobytes()), list(other.convert("L").tobytes()))
-    except (DecodeError, StatisticsError):  # A blank image has no correlation.
+    except DecodeError, StatisticsError:  # A blank image has no correlation.
         return False
     is_same_size = decoded[0][1:] == decoded[1][1:]
     return is_same_size and similarity >= _MIN_CORRELATION and one.tobytes() != other.tobytes()

@@ -121,7 +121,7 @@ def to_rows(batch: pa.RecordBatch) -> list[dict[str, Any]]:
     try:
         return list(batch.to_pylist())
     # Converting value by value is slow, but a bad value then does not affect the others.
-    except (ValueError, OverflowError, KeyError):
+    except ValueError, OverflowError, KeyError:
         rows = zip(*batch.columns, strict=True)
         return [dict(zip(batch.schema.names, map(_to_python, row), strict=True)) for row in rows]
 
@@ -139,7 +139,7 @@ def _to_python(scalar: Any) -> Any:
         if pa.types.is_struct(scalar.type):
             return {name: _to_python(one) for name, one in scalar.items()}
         return scalar.as_py()
-    except (ValueError, OverflowError, KeyError):
+    except ValueError, OverflowError, KeyError:
         # Examples are a year beyond 9999, an unknown time zone, and two fields with the same name.
         return None
 
@@ -174,7 +174,7 @@ def plain(scalar: Any) -> Any:
         if pa.types.is_struct(scalar.type):
             return {name: plain(one) for name, one in scalar.items()}
         return json_value(scalar.as_py())
-    except (ValueError, OverflowError, KeyError):
+    except ValueError, OverflowError, KeyError:
         # Examples are a year beyond 9999, an unknown time zone, and two fields with the same name.
         return None
 

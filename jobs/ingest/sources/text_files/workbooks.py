@@ -55,7 +55,7 @@ def _convert(data: bytes, uri: str) -> bytes:
             for row in _iter_rows(sheets[0]) if sheets else ():
                 writer.writerow(row)
                 _require_size(text.tell(), uri)
-    except (WorkbookError, MemoryError):
+    except WorkbookError, MemoryError:
         raise
     except Exception as error:  # The bytes are in memory, so only their content can cause an error.
         problem = f"not readable as an Excel workbook ({one_line(error)})"

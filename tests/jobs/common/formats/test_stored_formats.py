@@ -22,6 +22,7 @@ from nextscale.model.transformer.config import TransformerConfig
 
 RECEIPT = Receipt(unit="a", files=(), counts=Counts())
 UPGRADE = r"has format 2, from a newer release; this one reads up to format 1\. Upgrade nextscale$"
+NEWER_MODEL = r"has format 3, from a newer release; this one reads up to format 2\. Upgrade nextscale$"
 
 
 @pytest.fixture
@@ -83,16 +84,16 @@ def test_a_newer_model_is_refused_and_not_taken_for_damaged(home, name, kind, lo
     change(home / name, format=3, unknown=True)
     with pytest.raises(ValueError, match="upgrade nextscale"):
         kind.load(folder)
-    with pytest.raises(UserError, match=UPGRADE):
+    with pytest.raises(UserError, match=NEWER_MODEL):
         load(str(folder))
-    with pytest.raises(UserError, match=UPGRADE):
+    with pytest.raises(UserError, match=NEWER_MODEL):
         load_folder(folder)
 
 
 def test_a_newer_model_in_a_home_is_not_to_be_removed(tmp_path):
     output = Output(str(tmp_path))
-    file = output.publish("model/config.json", b'{"format": 2}')
+    file = output.publish("model/config.json", b'{"format": 3}')
     output.commit(Manifest(asset="a", partition=None, fingerprint="f", files=(file,), counts=Counts()))
     for load in (load_transformer, tokenizer_config):
-        with pytest.raises(UserError, match=UPGRADE):
+        with pytest.raises(UserError, match=NEWER_MODEL):
             load(output.uri)

@@ -71,7 +71,10 @@ def test_another_model_replaces_what_a_home_took_from_the_first(home, other):
     assert changed == draft(home, "finetune", ["stages.finetune.steps=7", f"model.pretrained={other}"]).recipe
 
 
-def test_so_it_does_after_a_model_on_the_hub(home, other, hub):
+def test_so_it_does_after_a_model_on_the_hub(home, other, hub, monkeypatch):
+    monkeypatch.setattr(
+        "huggingface_hub.constants.HF_HUB_ETAG_TIMEOUT", 1_500_000_000
+    )  # It must not overflow.
     hub.push("we/other", other)
     begin(home, "finetune", ["model.pretrained=we/other"])
     assert taken(draft(home, None, ["model.pretrained=builtin"]).recipe) == taken(

@@ -4,11 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Hashable, Mapping
 from dataclasses import dataclass
-from typing import TypeVar
 
 import pytest
-
-K = TypeVar("K", bound=Hashable)
 
 LEAST = 0.95
 
@@ -25,7 +22,7 @@ class Rates:
         return min(self.precision, self.recall) >= LEAST
 
 
-def rates(truth: Mapping[K, str], found: Mapping[K, str], outcome: str) -> Rates:
+def rates[K: Hashable](truth: Mapping[K, str], found: Mapping[K, str], outcome: str) -> Rates:
     """The rates of one outcome, over items with one outcome each."""
     assert truth.keys() == found.keys()
     true = {key for key, value in truth.items() if value == outcome}

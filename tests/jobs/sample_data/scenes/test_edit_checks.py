@@ -48,7 +48,7 @@ def test_the_tokenizers_errors_do_not_make_a_target_wrong(task):
     tokenizer, edits = load_tokenizer(str(find_weights("scenes-v2/decoder"))), list_edits(task, 20)
     (schedule,) = Level(schedule=[1, 2, 3, 4, 6, 8], cell=8).schedules()
     indices_BN = tokenizer.encode(to_tensor([edit.picture_after(64) for edit in edits]), schedule)
-    assert sum(map(passes, edits, to_images(tokenizer.decode(indices_BN, schedule)))) >= 18
+    assert sum(map(passes, edits, to_images(tokenizer.decode(indices_BN, schedule)), strict=False)) >= 18
 
 
 def test_a_new_lighting_must_change_every_shape_and_keep_its_hue():

@@ -57,7 +57,7 @@ def test_the_loss_is_the_papers() -> None:
             logit = np.exp(1.3) * images[i] @ texts[j] - 0.7
             total += np.log1p(np.exp(-logit if i == j else logit))
     found = sigmoid_loss(encoder, torch.from_numpy(images), torch.from_numpy(texts))
-    assert found.item() == pytest.approx(total / 5, rel=1e-12)
+    assert found.item() == pytest.approx(total / 5, rel=1e-6)  # open_clip sums in float32
 
 
 def test_mixed_precision_changes_the_loss_little() -> None:
