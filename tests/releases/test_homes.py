@@ -45,7 +45,7 @@ from nextscale.assets.pack import packing
 from nextscale.assets.train import training
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
-from nextscale.infra.outputs.manifest import Output, read_manifest
+from nextscale.infra.outputs.manifest import Output
 from nextscale.jobs.common.formats.token_readers import DocumentReader, PackReader
 from nextscale.jobs.curate.t2i import score as score_job
 from nextscale.jobs.pack import run as pack_job
@@ -118,7 +118,10 @@ def test_a_finished_home_opens_and_no_stored_file_changes(old):
         "0.8.0": set(),
     }
     unsigned = {key for key in outputs if key.startswith(("tokens/", "packs/", "t2i/deduplicated"))}
-    assert outdated == by_release.get(old.release, corrected) | unsigned | {"text/scored"}
+    assert outdated == by_release.get(old.release, corrected) | unsigned | {
+        "text/scored",
+        "training/alignment",
+    }
     assert {one["state"] for one in outputs.values()} <= {"outdated", "fresh"}
     (model,) = old.models("pretrain")
     assert (model["recipe"], model["step"], model["folder"]) == ("small", 12, outputs[LAST[0]]["folder"])
@@ -371,11 +374,13 @@ def test_a_home_of_nextflow_keeps_its_trial_its_answers_its_takedown_and_its_que
     ]
 
     (folder,) = project.folders("video/interleaved")
-    answered = read_manifest(folder).hash
-    assert b"petals" in Path(folder, "data/000000.tar").read_bytes()
+    # A Parquet file names the release of pyarrow that wrote it, so only the tar has the same bytes.
+    tar, rows = Path(folder, "data/000000.tar"), project.catalogue("video/interleaved")
+    answered = tar.read_bytes()
+    assert b"petals" in answered
     shutil.rmtree(folder)
     project.run("video/interleaved")
-    assert read_manifest(folder).hash == answered
+    assert (tar.read_bytes(), project.catalogue("video/interleaved")) == (answered, rows)
 
 
 def list_stored_photos():

@@ -32,6 +32,7 @@ UNSAFE = {"vlm.api_key"}
 CHANGED_FOR_NEW_HOMES = {
     "": (
         "curation.redact",
+        *(f"curation.{one}.filters.max_characters" for one in ("text", "web")),
         *(f"stages.{one}.warmup_steps" for one in ("alignment", "continued", "sft", "reasoning")),
         *(f"stages.pretrain{one}.warmup_steps" for one in ("", "_small", "_large", "_256", "_512", "_1024")),
     ),
