@@ -21,7 +21,7 @@ from bench.nextflow.shapes import write_dataset
 
 LANGUAGE_MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 SIDE, SCHEDULE = 32, [1, 2, 3, 4]
-STEPS = {"alignment": 30, "pretrain_small": 10, "pretrain_large": 300, "continued": 30, "sft": 400}
+STEPS = {"alignment": 30, "pretrain_small": 10, "pretrain_large": 300, "continued": 30, "sft": 320}
 STAGES = [*STEPS, "rl"]
 
 _FILTERS = {"min_side": SIDE, "min_entropy": 0, "min_sharpness": 0, "max_border": 1, "max_frame": 1}
@@ -60,7 +60,7 @@ _SIZES: dict[str, Any] = {
     "reinforcement.steps": 30,
     "reinforcement.learning_rate": 5e-4,
     "reinforcement.prompts.captions": 200,
-    "reinforcement.threads": 2,
+    "reinforcement.threads": 1,
     "reinforcement.compare": None,
     "family_evaluation": None,
     **{f"stages.{name}.steps": steps for name, steps in STEPS.items()},
@@ -69,7 +69,7 @@ _SIZES: dict[str, Any] = {
     # The tests sample without guidance, and the ablations find no gain from self-correction at this size.
     **{f"stages.{name}.caption_dropout": 0 for name in STEPS},
     "tokens.self_correction.probability": 0,
-    **{f"stages.{name}.threads": 2 for name in STEPS},
+    **{f"stages.{name}.threads": 1 for name in STEPS},
     **{f"stages.{name}.checkpoint_every": 100 for name in STEPS},
     **{f"stages.{name}.packing.held_out": 0.005 for name in STEPS},
 }
@@ -85,7 +85,6 @@ def list_branches(folder: Path) -> dict[str, tuple[str, dict[str, Any]]]:
     random = {f"stages.{name}.{key}": one for name in _PRETRAINING for key, one in _ALL_WEIGHTS.items()}
     random |= {f"stages.{name}.embedding_learning_rate": 2e-3 for name in _PRETRAINING}
     random |= {f"stages.{name}.packing.fill": 0.8 for name in _PRETRAINING}
-    random |= {f"stages.{name}.threads": 1 for name in STEPS}
     random |= {"model.pretrained": str(folder / "random-weights"), "replay": None}
     return {"main": ("rl", {}), "random-weights": ("pretrain_large", random)}
 

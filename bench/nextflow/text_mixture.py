@@ -40,7 +40,7 @@ BRANCHES: dict[str, dict[str, Any]] = {
 def train_and_score(folder: Path, changes: dict[str, Any], articles: list[list[int]]) -> dict[str, Any]:
     """Train the stage with some changes, from the main branch's model before it, and return its scores."""
     (start,) = open_project(folder).folders(f"training/{START}")
-    changes = changes | {f"stages.{STAGE}.start_from": start, f"stages.{STAGE}.threads": 1}
+    changes = changes | {f"stages.{STAGE}.start_from": start}
     open_project(folder, changes).build(f"training/{STAGE}")
     return score_model(folder, changes, articles)
 
