@@ -1,4 +1,4 @@
-"""Record what `nextscale plan` estimates for the recipe `nextflow` on three machines. This is arithmetic.
+"""Record what `nextscale plan` estimates for the recipe `nextflow` and for the notebook. This is arithmetic.
 
 python -m bench.nextflow.plans
 """
@@ -18,12 +18,16 @@ MACHINES = {"T4": 1, "RTX-4090": 1, "H100": 8}
 RECORDS = {"t2i": 100_000, "edit": 10_000, "subject": 10_000, "video": 1000}
 
 
-def estimate_plan(card: str, gpus: int) -> dict[str, Any]:
-    """Return the peak memory and the total time of the plan for `RECORDS` on a machine."""
-    settings = [f"--set=sources.{family}.uri={family}" for family in RECORDS]
-    settings += [f"--set=expected.{family}.count={count}" for family, count in RECORDS.items()]
+NOTEBOOK_RECORDS = {"t2i": 400, "edit": 100, "subject": 100, "video": 50}
+"""Upper bounds of the example data, on which the notebook runs the recipe `unified`."""
+
+
+def estimate_plan(recipe: str, records: dict[str, int], card: str, gpus: int) -> dict[str, Any]:
+    """Return the peak memory, the disk space and the total time of a recipe's plan on a machine."""
+    settings = [f"--set=sources.{family}.uri={family}" for family in records]
+    settings += [f"--set=expected.{family}.count={count}" for family, count in records.items()]
     with TemporaryDirectory() as home:
-        options = ["--recipe=nextflow", f"--home={home}", f"--card={card}", f"--gpus={gpus}", *settings]
+        options = [f"--recipe={recipe}", f"--home={home}", f"--card={card}", f"--gpus={gpus}", *settings]
         plan = json.loads(nextscale("plan", *options, "--json"))
     jobs = plan["memory"]["assets"]
     return {
@@ -34,9 +38,12 @@ def estimate_plan(card: str, gpus: int) -> dict[str, Any]:
         "host_gib": round(max(job["host"] for job in jobs)),
         "chosen": sorted({setting.rpartition(".")[2] for job in jobs for setting in job["chosen"]}),
         "assumed_tflops": plan["cluster"]["tflops"],
+        "disk_gb": round(plan["total"]["bytes"] / 1e9, 1),
         "hours": round(plan["total"]["seconds"] / 3600, 1),
     }
 
 
 if __name__ == "__main__":
-    write_result("nextflow-plans", {card: estimate_plan(card, n) for card, n in MACHINES.items()}, ["torch"])
+    plans = {card: estimate_plan("nextflow", RECORDS, card, gpus) for card, gpus in MACHINES.items()}
+    plans["notebook"] = estimate_plan("unified", NOTEBOOK_RECORDS, "T4", 1)
+    write_result("nextflow-plans", plans, ["torch"])

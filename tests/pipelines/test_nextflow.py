@@ -16,7 +16,7 @@ from transformers import AutoModelForCausalLM
 import nextscale
 from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.jobs.train.held_out import prose as prose_loss
-from nextscale.model.text import load_text_tokenizer
+from nextscale.model.text import list_marker_ids, load_text_tokenizer
 
 pytestmark = pytest.mark.usefixtures("ray_session")
 
@@ -121,19 +121,22 @@ def test_workers_with_sharded_weights_measure_the_same_loss_on_prose(copy):
 
 
 def test_the_plan_estimates_the_bytes_of_the_trainings(whole):
-    planned = json.loads(call(whole[0], "plan", "--json").stdout)["assets"]
+    planned = {one["asset"]: one for one in json.loads(call(whole[0], "plan", "--json").stdout)["assets"]}
     keys, project = [f"training/{name}" for name in (*STAGES, "rl")], nextscale.Project(home=whole[0])
     stored = (path for key in keys for path in Path(project.folders(key)[0]).rglob("*.safetensors"))
     estimate = sum(planned[key]["bytes"] for key in keys)
     assert estimate == pytest.approx(sum(path.stat().st_size for path in stored), rel=0.2)
 
 
-def test_the_text_embeddings_stay_as_they_were(inputs, whole):
-    before = load_file(f"{inputs[1]['model.pretrained']}/model.safetensors")
-    after = nextscale.load(home=whole[0]).transformer.state_dict()
-    assert {name for name, weight in before.items() if torch.equal(weight, after[name])} == {
-        "model.embed_tokens.weight"
-    }
+def test_of_the_text_embeddings_only_the_rows_of_the_chat_markers_learn(inputs, whole):
+    name = inputs[1]["model.pretrained"]
+    before, after = (
+        load_file(f"{name}/model.safetensors"),
+        nextscale.load(home=whole[0]).transformer.state_dict(),
+    )
+    assert not [key for key, weight in before.items() if torch.equal(weight, after[key])]
+    is_changed = (before["model.embed_tokens.weight"] != after["model.embed_tokens.weight"]).any(dim=1)
+    assert is_changed.nonzero().flatten().tolist() == list_marker_ids(load_text_tokenizer(name))
 
 
 def test_a_rate_for_random_weights_warns_before_the_run_and_when_the_language_is_lost(copy):

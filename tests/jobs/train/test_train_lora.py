@@ -110,7 +110,7 @@ def test_the_published_model_is_the_one_that_was_trained(make_spec, before, tmp_
     assert changed(start, end) == {name for name in start if name.endswith("_proj.weight")}
     assert {int(torch.linalg.matrix_rank(end[n] - start[n], atol=1e-5)) for n in changed(start, end)} == {2}
     (file,) = Path(spec.output).glob("checkpoints/step-00000004/*.safetensors")
-    assert all("lora" in name for name in load_file(file))
+    assert {name for name in load_file(file) if "lora" not in name} == {"config/width_scaled"}
 
 
 @pytest.mark.integration

@@ -581,7 +581,7 @@ def _has_forward_overflow(world: World, reports: Sequence[Any], norm: float) -> 
 def _list_other_state(engine: Engine, model: NextScaleTransformer) -> list[tuple[str, Tensor]]:
     """Return a checkpoint's tensors that belong to no weight: the loss scale, and the mark `WIDTH_SCALED`."""
     found = [(SCALE_STATE, engine.loss_scale.to_tensor())] if engine.loss_scale else []
-    return found + [(WIDTH_SCALED, torch.ones(()))] * model.config.width_scaled
+    return found + [(WIDTH_SCALED, torch.zeros(()))] * model.config.width_scaled
 
 
 def _trainable(model: nn.Module) -> dict[str, nn.Parameter]:
