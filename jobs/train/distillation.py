@@ -6,7 +6,8 @@ a text that is read again is learnt by heart. Both raise the loss on other prose
 With a head W, the gradient of the cross-entropy for a hidden state is `q W - W[target]`, where q is the
 model's distribution. For the language model's distribution p as the target, it is `q W - p W`. The teacher
 computes the difference, `W[target] - p W`, with its own head, and `pack_loss` adds it to the gradient. That
-is exact while the text head is frozen. A head that learns still gets the sampled tokens as its targets.
+is exact while the text head is frozen. Rows that learn, such as those of the chat markers, still get the
+sampled tokens as their targets, and the difference is then only approximate.
 
 Shapes: T positions of a pack, P supervised positions, X those of the texts, V text ids, E hidden width.
 """

@@ -127,7 +127,8 @@ def test_a_gradient_that_is_too_large_changes_nothing(
         _, nan = engine.update([batch], math.nan, 1e-2)
         assert all(torch.equal(tensor, state[name]) for name, tensor in copied(engine).items())
         _, again = engine.update([batch], weight, 1e-2, most_norm=norm)
-        assert not any(torch.equal(tensor, state[name]) for name, tensor in copied(engine).items())
+        unchanged = {name for name, tensor in copied(engine).items() if torch.equal(tensor, state[name])}
+        assert unchanged == {"config/width_scaled"}
     assert norm == again > 1e-6
     assert not math.isfinite(nan)
 
