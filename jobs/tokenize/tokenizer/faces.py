@@ -215,7 +215,7 @@ def _load(cascade: str) -> Any:
 
 
 def _agree(box: Box, other: Box) -> bool:
-    both = Box(*map(max, box[:2], other[:2], strict=True), *map(min, box[2:], other[2:], strict=False))
+    both = Box(*map(max, box[:2], other[:2], strict=True), *map(min, box[2:], other[2:], strict=True))
     return both.area >= _AGREEMENT * min(box.area, other.area)
 
 
