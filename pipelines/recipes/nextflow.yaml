@@ -250,6 +250,10 @@ fit:
         stages.continued.threads: $threads
         stages.sft.threads: $threads
         reinforcement.threads: $threads
+    no_grpo:           # The 4 steps that a CPU has time for gain nothing. Setting any key of the section adds them.
+      when: {device: cpu, cluster: false}
+      assumes: [reinforcement]
+      values: {reinforcement: null, evaluation.stages: [sft]}
     gpu:
       when: {device: cuda}
       values:

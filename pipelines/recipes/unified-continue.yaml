@@ -178,7 +178,7 @@ fit:
       values:
         curation.t2i.main_subject.max_images: 400   # the most typical ones
         curation.t2i.captions.max_asked: 8
-        curation.video.max_asked: 3
+        curation.video.max_asked: 0                 # SmolVLM's texts between frames are vague, and spoil the next frame
         tokens.views.flip: false                    # a mirror image takes as long to encode as another photo
         stages.pretrain_small.readings.max_steps: 30
         stages.pretrain_large.readings.max_steps: 200
@@ -191,6 +191,10 @@ fit:
       when: {device: cpu}
       assumes: [reinforcement.workers]
       values: {reinforcement.threads: $threads}
+    no_grpo:           # The 10 steps that a CPU has time for change nothing. Setting any key of the section adds them.
+      when: {device: cpu, cluster: false}
+      assumes: [reinforcement]
+      values: {reinforcement: null, evaluation.stages: [pretrain_large]}
     shortlist:         # look at all photos coarsely, and in full only at three times as many as are kept
       when: {device: cpu, cluster: false, min_images: 2000}
       values: {curation.t2i.main_subject.shortlist: 3}

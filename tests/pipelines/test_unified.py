@@ -310,11 +310,6 @@ def test_without_a_network_one_line_lists_the_downloads_before_any_work(inputs, 
     done = call(tmp_path / "home", "run", "--recipe", "unified", *as_options(sources))
     (line,) = (one for one in done.stderr.splitlines() if one.startswith(("error", "warning")))
     names = re.findall(r"hf download \S+/([\w.-]+)", line)
-    assert sorted(names) == [
-        "SmolVLM-256M-Instruct",
-        "dinov2-small",
-        "sd-vae-ft-mse",
-        "siglip-base-patch16-224",
-    ]
+    assert sorted(names) == ["SmolVLM-256M-Instruct", "dinov2-small", "sd-vae-ft-mse"]
     assert done.returncode != 0
     assert not (tmp_path / "home/curated").exists()

@@ -28,6 +28,7 @@ from nextscale.pipelines.cli.formatting.summary_held_out import (
 from nextscale.pipelines.cli.formatting.summary_model import TrainingSummary, last_trained, tokenizer_lines
 from nextscale.pipelines.cli.formatting.summary_rewards import reward_lines
 from nextscale.pipelines.workspace.recipes.fit_finetune import has_placeholder
+from nextscale.pipelines.workspace.recipes.optional_grpo import find_grpo_setting
 
 if TYPE_CHECKING:
     from nextscale.assets.job_asset import JobAsset
@@ -200,6 +201,7 @@ def _next_steps(
         if trained.samples() or not tasks:
             yield "generate", ["generate", trained.prompt(), *stage]
         yield from tasks
+        yield from _suggest_grpo(made)
     elif any(one.asset == "t2i/captioned" for one in made.outputs) and not has_placeholder(made.recipe):
         yield "export data", ["export-dataset", "-o", "dataset"]
     yield "web UI", ["up"]
@@ -209,3 +211,9 @@ def _next_steps(
     # Only unpartitioned assets count: a partitioned asset with an empty source never has an output.
     if any(assets[key].partitioning == "none" for key in left):
         yield "run the rest", ["run"]
+
+
+def _suggest_grpo(made: RunResult) -> Iterator[tuple[str, list[str]]]:
+    """Yield the command that adds GRPO, if the recipe has settings for GRPO that its fit has switched off."""
+    if made.recipe.reinforcement is None and (setting := find_grpo_setting(made.home)):
+        yield "add GRPO", ["run", "--set", setting]

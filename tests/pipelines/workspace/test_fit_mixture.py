@@ -47,7 +47,8 @@ def test_any_subset_is_trained_on_and_evaluated_without_other_settings(draft, fa
     keys = {asset.key for asset in assets}
     assert {key for one in assets for key in one.inputs} - keys == {f"raw/{family}" for family in families}
     assert "evaluation/pretrain_large/families" in keys
-    assert ("training/rl" in keys) == any(key.startswith("t2i/") for key in keys) == ("t2i" in families)
+    assert any(key.startswith("t2i/") for key in keys) == ("t2i" in families)
+    assert bool(draft(families, has_gpu=True, gpus=1).recipe.reinforcement) == ("t2i" in families)
 
 
 def test_the_stages_grow_in_resolution_and_use_deepspeed(draft):
@@ -68,7 +69,7 @@ def test_the_stages_grow_in_resolution_and_use_deepspeed(draft):
         ["model.pretrained=unified-base", "model.experts=null", "levels.photo.cell=8"],
     ],
 )
-def test_a_cpu_continues_the_base_with_its_tokenizers_deepspeed_and_grpo(draft, more):
+def test_a_cpu_continues_the_base_with_its_tokenizers_and_deepspeed(draft, more):
     workspace = draft(["t2i", "edit"], *more)
     recipe = workspace.recipe
     assert {recipe.model.pretrained, recipe.tokenizer.pretrained} == {"unified-base"}
@@ -76,7 +77,7 @@ def test_a_cpu_continues_the_base_with_its_tokenizers_deepspeed_and_grpo(draft, 
         ("large", 2, "sharded_muon")
     ] * 2
     assets = {asset.key: asset for asset in job_assets(recipe)}
-    assert "training/rl" in assets
+    assert ("training/rl" in assets) == recipe.runs_on_cluster
     assert not assets["tokenizer/joint"].inputs
 
 

@@ -39,7 +39,7 @@ def test_any_sources_give_every_stage_and_text_after_the_alignment(tmp_path, fam
     keys = {asset.key for asset in job_assets(recipe)}
     assert tuple(recipe.stages) == STAGES
     assert ("text/replay" in keys) == ("text" not in families)
-    assert ("training/rl" in keys) == bool(recipe.stages["continued"].select) == ("t2i" in families)
+    assert bool(recipe.stages["continued"].select) == ("t2i" in families)
     first, *later = (
         {one.family for one in stage.portions.values()} for stage in recipe.packed_stages.values()
     )
