@@ -250,6 +250,10 @@ _FAMILIES = {
     "pixel_error_of_copy": "The same difference for a copy of the input image.",
     "similarity_of_tokenized_copy": "The similarity of the target and the input image after the tokenizer.",
     "pixel_error_of_tokenized_copy": "The difference between the target and the input after the tokenizer.",
+    "similarity_at_start": "The similarity of the target and the result from before the first stage.",
+    "pixel_error_at_start": "The difference between the target and the result from before the first stage.",
+    "word_overlap": "The F1 score of the words that the model's answer shares with the true answer.",
+    "word_overlap_at_start": "The same score for the answer from before the first stage.",
 }
 
 _INDEX = T2I_COLUMNS["*"] | {

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Mapping, Sequence
 
 from nextscale.assets.checks import Check, Published, Verdict, no_problems
 from nextscale.assets.evaluate.metrics import _lineage
@@ -14,7 +14,7 @@ from nextscale.infra.job import Resources
 from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.evaluate.families.settings import FamilyEvaluation, FamilyEvaluationSettings
-from nextscale.jobs.train.settings import HOW_IT_RUNS, TrainSettings
+from nextscale.jobs.train.settings import HOW_IT_RUNS, MIN_RISE, MIN_RISE_NATS, Stage, TrainSettings
 
 JOB = "nextscale.jobs.evaluate.families.run:run"
 
@@ -67,18 +67,37 @@ def _check_learnt(output: Published) -> Verdict:
     # A model is the best predictor of its own texts from the start, so their loss cannot fall.
     replayed = TEXT_ONLY if "text/replay" in output.inputs else ()
     learning = {name: one for name, one in families.items() if name not in replayed}
-    problems = [
-        f"the held-out loss of {family} did not fall: {one['loss_at_start']:.2f} to {one['loss']:.2f}"
-        for family, one in learning.items()
-        if not one["loss"] < one["loss_at_start"]
-    ]
+    fallen = [family for family, one in learning.items() if one["loss"] < one["loss_at_start"]]
+    problems = list(_describe_rises(learning, output.settings.first.stage))
+    if learning and not (fallen or problems):
+        problems.append(
+            "no family's held-out loss fell. Add data, or raise the stages' steps or learning_rate"
+        )
     (packs,) = (folders[0] for key, folders in output.inputs.items() if key.startswith("packs/"))
     if missing := sorted(read_manifest(packs).metadata["mixture"].keys() - families.keys()):
         fix = "Mix it into the first stage too, with packing.min_held_out"
         problems.append(f"{', '.join(missing)} is not evaluated, because nothing of it is held out. {fix}")
-    return no_problems(problems, f"the held-out loss fell for {', '.join(learning)}")
+    return no_problems(problems, f"the held-out loss fell for {', '.join(fallen)}")
+
+
+def _describe_rises(families: Mapping[str, Mapping[str, float]], stage: Stage) -> Iterator[str]:
+    """Yield a warning with a remedy for each family whose loss has risen by more than noise.
+
+    The loss of a task that the base model already knows stays level, which is no fault of the run.
+    """
+    key = "readings.max" if stage.readings else "mixture"
+    for family, one in families.items():
+        start, end = one["loss_at_start"], one["loss"]
+        if not end - start < max(MIN_RISE_NATS, MIN_RISE * start):  # This also holds for NaN.
+            yield (
+                f"the held-out loss of {family} rose from {start:.2f} to {end:.2f}. "
+                f"Add {family} data, or lower its value in the stages' {key}"
+            )
 
 
 _LEARNT = Check(
-    "learnt", "The held-out loss of every family is lower than at the start.", _check_learnt, blocks=False
+    "learnt",
+    "Some family's held-out loss is lower than at the start, and none is clearly higher.",
+    _check_learnt,
+    blocks=False,
 )

@@ -18,6 +18,9 @@ from nextscale.jobs.evaluate.settings import Evaluation
 from nextscale.jobs.pack.settings import Packing, Portion
 from nextscale.jobs.tokenize.tokenizer.settings import Level
 
+MIN_RISE, MIN_RISE_NATS = 0.03, 0.05
+"""The smallest rise of a family's held-out loss that counts, as a fraction of an earlier loss and in nats."""
+
 Probability = Annotated[float, Field(ge=0, le=1)]
 _Times = Annotated[float, Field(gt=0, le=1e6)]
 

@@ -150,7 +150,7 @@ evaluation:
     final_temperature: 0.5
     text_temperature: 0.1
 
-family_evaluation: {examples: 8}
+family_evaluation: {examples: 8, compare_with_start: true}   # a falling loss can hide images that got worse
 
 metrics: {samples: 32, searched: 1000}
 

@@ -71,7 +71,7 @@ def test_every_stage_after_the_alignment_has_the_models_own_texts(whole):
         assert set(mixture) == {"t2i", "understanding", "edit", "subject", "video", "text"}
         assert mixture["text"] == pytest.approx(0.2, abs=0.03)
     assert "text" in metadata_of(home, "evaluation/sft/families")["families"]
-    assert "loss of text did not fall" not in done.stderr
+    assert "loss of text rose" not in done.stderr
     assert "20% of the tokens are texts that the language model writes itself" in done.stderr
 
 

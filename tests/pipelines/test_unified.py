@@ -35,6 +35,7 @@ from nextscale.pipelines.workspace.recipes.drafting import begin
 pytestmark = pytest.mark.usefixtures("ray_session")
 
 ONE_WORKER = {f"stages.{stage}.workers": 1 for stage in STAGES}
+FROZEN = {"learning_rate": 0, "steps": 2}
 
 
 def call(home, *arguments):
@@ -78,6 +79,7 @@ def whole(inputs, ray_session):
             "curation.video.max_asked": 1,
             "reinforcement.workers": 1,
             "overview": True,
+            "family_evaluation.compare_with_start": True,
         }
         done = run(folder / "home", overrides | shrink_captioned_steps(folder) | name_sources(folder) | own)
     return folder / "home", done, server.seen
@@ -117,6 +119,27 @@ def test_every_family_has_a_loss_a_sheet_and_scores_beside_copying(whole):
         assert ("similarity_of_copy" in own) == (family in ("edit", "subject", "video"))
     assert families["edit"]["shuffled_inputs"] != families["edit"]["own_inputs"]
     assert "\nGRPO, on 4 fresh seeds: " in done.stdout
+
+
+def test_every_familys_results_are_compared_with_those_at_the_start(whole):
+    home, done, _ = whole
+    for family, own in evaluation_of(home)[1].items():
+        score = "word_overlap" if family == "understanding" else "similarity"
+        verdict = done.stdout.partition(f"\n  {family}: ")[2].splitlines()[1]
+        assert f"than at the start ({own[f'{score}_at_start']:.2f})" in verdict
+        assert verdict.endswith(f" {own[score]:.2f}")
+        assert family == "understanding" or own["pixel_error"] != own["pixel_error_at_start"]
+
+
+def test_a_model_that_has_not_changed_is_no_better_than_at_the_start(inputs, tmp_path):
+    folder, overrides = inputs
+    own = {f"stages.{stage}.{key}": value for stage in STAGES for key, value in FROZEN.items()}
+    own |= {"family_evaluation.compare_with_start": True}
+    done = run(tmp_path / "home", overrides | ONE_WORKER | own | name_sources(folder, "edit"))
+    edits = evaluation_of(tmp_path / "home")[1]["edit"]
+    assert edits["pixel_error"] == edits["pixel_error_at_start"]
+    assert "its images are no better than at the start" in done.stdout
+    assert "no family's held-out loss fell" in done.stdout
 
 
 def test_a_comparison_has_each_familys_loss_and_the_steps_of_all_stages(whole):
@@ -171,12 +194,14 @@ def test_no_evaluated_example_was_trained_on(whole):
         assert None in reasons.values()
 
 
-def test_the_summary_leads_with_the_losses_and_names_only_the_overview(whole, details):
+def test_the_summary_leads_with_the_losses_and_names_each_sheet_and_the_overview(whole, details):
     home, done, _ = whole
     assert done.stdout.splitlines()[2] == "held-out loss, from the start to the end of pretrain_large:"
     rows = re.findall(r"(\w+) (\d+) of (\d+)", re.search(r"(?m)^records kept: (.*)", done.stdout)[1])
     assert sorted(family for family, *_ in rows) == sorted({*FOLDERS, "understanding"})
-    assert done.stdout.partition("warning:")[0].count("/pictures") == 1 < details.count("/pictures")
+    sheets = re.findall(r"(?m)^    examples: (.*)", done.stdout)
+    assert {home.parent / one for one in sheets} == set((evaluation_of(home)[0] / "pictures").iterdir())
+    assert done.stdout.partition("warning:")[0].count("/pictures") == len(sheets) + 1
     (image,) = home.glob("evals/rl/overview/*/pictures/*")
     assert f"  {image.relative_to(home.parent)}\n" in done.stdout
     shown = read_manifest(str(image.parents[1])).metadata["records"]

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, replace
 
@@ -36,6 +38,8 @@ class Result:
     generated: Image.Image | str
     tokenized_input: Image.Image | None = None
     """The input image as its codes decode, which is the most exact copy that the model could generate."""
+    at_start: Image.Image | str | None = None
+    """The result of the model from before the first stage, if the evaluation compares with that model."""
 
 
 def generate_result(
@@ -108,16 +112,26 @@ def _decode_inputs(generator: Generator, parts: Mapping[int, ImagePart]) -> dict
 
 
 def score_result(result: Result, judge: EncoderJudge | InceptionJudge | None) -> dict[str, float]:
-    """Compare a generated image with its target. Do the same for the input, before and after the tokenizer.
+    """Compare a result with its target, and do the same for each baseline that the example has.
 
-    `pixel_error` is the mean absolute difference, from 0 to 1, and `similarity` is the cosine of the judge's
-    embeddings. The result is empty unless the example has both an input image and a target image.
+    The baselines are the result at the start, and the input image before and after the tokenizer. Without a
+    baseline, there are no scores. For images, `pixel_error` is the mean absolute difference, from 0 to 1, and
+    `similarity` is the cosine of the judge's embeddings. Texts get a `word_overlap`.
     """
-    target, generated = result.target, result.generated
-    if result.input is None or isinstance(target, str) or isinstance(generated, str):
+    target = result.target
+    results = {"": result.generated, "_at_start": result.at_start}
+    if isinstance(target, str):
+        texts = {suffix: one for suffix, one in results.items() if isinstance(one, str)}
+        overlaps = {
+            f"word_overlap{suffix}": measure_word_overlap(one, target) for suffix, one in texts.items()
+        }
+        return overlaps if len(overlaps) > 1 else {}
+    results |= {"_of_copy": result.input, "_of_tokenized_copy": result.tokenized_input}
+    compared = {
+        suffix: one.resize(target.size) for suffix, one in results.items() if isinstance(one, Image.Image)
+    }
+    if len(compared) == 1:
         return {}
-    by_suffix = {"": generated, "_of_copy": result.input, "_of_tokenized_copy": result.tokenized_input}
-    compared = {suffix: image.resize(target.size) for suffix, image in by_suffix.items() if image}
     scores = {f"pixel_error{suffix}": measure_pixel_error(one, target) for suffix, one in compared.items()}
     if judge:
         embeddings_ND = judge.images([target, *compared.values()]).double()
@@ -129,3 +143,9 @@ def score_result(result: Result, judge: EncoderJudge | InceptionJudge | None) ->
 def measure_pixel_error(first: Image.Image, second: Image.Image) -> float:
     """Return the mean absolute difference between two RGB images of the same size, from 0 to 1."""
     return float(np.abs(np.asarray(first, np.float64) - np.asarray(second)).mean() / 255)
+
+
+def measure_word_overlap(first: str, second: str) -> float:
+    """Return the F1 score of the words that two texts share, from 0 to 1, ignoring their case and order."""
+    one, other = (Counter(re.findall(r"\w+", text.casefold())) for text in (first, second))
+    return 2 * (one & other).total() / max(1, one.total() + other.total())

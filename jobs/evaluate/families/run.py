@@ -6,6 +6,7 @@ The losses of a family are one work unit, and so is each generated example.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from dataclasses import replace
 from functools import cached_property, partial
 from statistics import fmean
 from typing import Any
@@ -46,6 +47,7 @@ EXAMPLES, LOSSES = "data/examples.parquet", "data/losses.parquet"
 _SCORES = (
     *("similarity", "similarity_of_copy", "pixel_error", "pixel_error_of_copy"),
     *("similarity_of_tokenized_copy", "pixel_error_of_tokenized_copy"),
+    *("similarity_at_start", "pixel_error_at_start", "word_overlap", "word_overlap_at_start"),
 )
 _TEXTS = ("example", "family", "record", "instruction", "target", "generated")
 _PATHS = ("input_path", "target_path", "path")
@@ -165,6 +167,11 @@ class _Evaluator:
                 for one in batch
             ]
             results = generate_results(self._generator, cases, sampling)
+            if self._spec.settings.family_evaluation.compare_with_start:
+                before = generate_results(replace(self._generator, transformer=self._start), cases, sampling)
+                results = [
+                    replace(now, at_start=then.generated) for now, then in zip(results, before, strict=True)
+                ]
             for (example, (document, _), seed), result in zip(cases, results, strict=True):
                 yield self._store_result(example, document, seed, result)
 

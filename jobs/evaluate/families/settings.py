@@ -24,6 +24,11 @@ class FamilyEvaluation(Section):
 
     With null, only the pixels are compared.
     """
+    compare_with_start: bool = False
+    """Whether the model from before the first stage also generates each example, with the same seed.
+
+    The summary then says whether the results got better. It doubles the time to generate them.
+    """
     threads: int = Field(default=2, ge=1)
     """The number of CPU threads. It affects the last digits of the scores."""
 

@@ -526,8 +526,10 @@ class _Flow:
     def families(self, step: Step) -> Work:
         stage = self._recipe.stages[step.key.split("/")[1]]
         drawn = {one.family for one in stage.portions.values() if SPECS[str(one.family)].generates_images}
-        work = self._generation_work(step, len(drawn) * step.settings.family_evaluation.examples, stage.level)
-        return replace(work, threads=step.settings.family_evaluation.threads, note="not included: the losses")
+        section = step.settings.family_evaluation
+        images = len(drawn) * section.examples * (2 if section.compare_with_start else 1)
+        work = self._generation_work(step, images, stage.level)
+        return replace(work, threads=section.threads, note="not included: the losses")
 
     def tasks(self, step: Step) -> Work:
         section = step.settings.task_evaluation

@@ -19,9 +19,7 @@ from pydantic import BaseModel, ValidationError
 from nextscale.infra.files import storage
 from nextscale.jobs.common.training.checkpoints.files import files_by_step, is_finished
 from nextscale.jobs.common.training.reporting.run_files import name_of
-
-MIN_RISE, MIN_RISE_NATS = 0.03, 0.05
-"""The smallest rise of a family's loss that counts, as a fraction of the best loss and in nats."""
+from nextscale.jobs.train.settings import MIN_RISE, MIN_RISE_NATS
 
 LARGE_RISE = 3
 """The multiple of the smallest rise that is clear without a t-test, if most documents show it."""

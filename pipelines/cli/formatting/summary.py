@@ -124,7 +124,7 @@ def _describe_model(
     learnt = _describe_learnt(trained, watched, verbose) if with_figures else []
     rewards = list(reward_lines(made, trained.prompt(), verbose))
     yield from learnt
-    yield from _list_images(trained, verbose)
+    yield from _list_images(trained, with_figures, verbose)
     yield f"model: {trained.name}{' (baseline, first seed)' * made.recipe.has_several_runs}"
     if with_figures:
         is_described = learnt if trained.stage in made.recipe.stages else rewards
@@ -142,15 +142,18 @@ def _describe_learnt(trained: TrainingSummary, watched: list[WatchedStage], verb
     return [*tasks, *(trained.describe_families(verbose) or describe_learning(watched))]
 
 
-def _list_images(trained: TrainingSummary, verbose: bool) -> Iterator[str]:
-    """Yield the lines that name the one image that shows most of the model. `verbose` adds the samples."""
+def _list_images(trained: TrainingSummary, with_figures: bool, verbose: bool) -> Iterator[str]:
+    """Yield the lines that name the one image that shows most of the model. `verbose` adds the samples.
+
+    A summary `with_figures` has already named each family's sheet.
+    """
     overview, samples = trained.find_overview(), trained.samples()
     if overview:
         yield "a curated record and the model's result, for each kind of data:"
         yield f"  {shorten_path(overview)}"
     if samples and (verbose or not overview):
         yield f"samples: {shorten_path(samples)}"
-    if not (overview or samples or verbose) and (sheet := trained.find_sheet()):
+    if not (overview or samples or with_figures) and (sheet := trained.find_sheet()):
         yield f"examples: {shorten_path(sheet)}"
 
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from dataclasses import dataclass
 from typing import Any
 
 from nextscale.infra.families import FAMILIES, SPECS
@@ -19,10 +20,33 @@ OWN_IMAGE = "input.png"
 """The file name that stands for an image of the user's in a suggested command."""
 
 
-def describe_families(folder: str, stage: str, verbose: bool = False) -> Iterator[str]:
-    """Yield a heading, and a line for each family with its held-out loss before training and after `stage`.
+@dataclass(frozen=True)
+class _Score:
+    """A score of a family's results against their targets."""
 
-    With `verbose`, each family is followed by its control, its scores and its sheet.
+    key: str
+    title: str
+    results: str
+    """The noun for the results that have this score."""
+    least_gain: float
+    """The smallest difference that makes a result better. It is negative if lower scores are better."""
+
+
+# A blurred image has a low pixel error, so the similarity decides if there is one.
+_SCORES = (
+    _Score("similarity", "similarity to the target", "images", 0.03),
+    _Score("pixel_error", "pixel error", "images", -0.01),
+    _Score("word_overlap", "word overlap with the target", "texts", 0.05),
+)
+_BASELINES = {"_at_start": "at the start", "_of_tokenized_copy": "a copy of the input"}
+"""The name of each baseline, by the suffix of its scores. A model's best copy has passed the tokenizer."""
+
+
+def describe_families(folder: str, stage: str, verbose: bool = False) -> Iterator[str]:
+    """Yield a heading, and for each family its held-out loss, a verdict on its results, and its sheet.
+
+    A loss can fall while the results get worse, so a loss never stands alone. `verbose` adds each family's
+    control and its other scores.
     """
     families, sheets = read_manifest(folder).metadata["families"], Output(folder).pictures()
     if families:
@@ -30,13 +54,32 @@ def describe_families(folder: str, stage: str, verbose: bool = False) -> Iterato
     for family in (one for one in FAMILIES if one in families):
         own = families[family]
         line = f"  {family}: {own['loss_at_start']:.2f} to {own['loss']:.2f} ({own['documents']:,} held out)"
-        if verbose:
-            yield from (line, *(f"    {one}" for one in _describe_inputs(own)))
-            yield from [f"    examples: {shorten_path(sheets[family])}"] if family in sheets else []
-        elif "shuffled_inputs" in own:
-            yield f"{line}; {'uses' if _uses_input(own) else 'may ignore'} its input image"
-        else:
-            yield line
+        if "shuffled_inputs" in own and not verbose:
+            line += f"; {'uses' if _uses_input(own) else 'may ignore'} its input image"
+        yield line
+        verdict = _judge_results(own)
+        yield from (f"    {one}" for one in (verdict, *(_describe_inputs(own) if verbose else ())) if one)
+        if family in sheets:
+            yield f"    examples{'' if verdict else ', not scored'}: {shorten_path(sheets[family])}"
+
+
+def _judge_results(figures: Mapping[str, Any]) -> str:
+    """Say whether a family's results beat the start and a copy of the input. Return "" without scores."""
+    for score in _SCORES:
+        others = {
+            name: figures[score.key + suffix]
+            for suffix, name in _BASELINES.items()
+            if score.key + suffix in figures
+        }
+        if not others:
+            continue
+        value, verdicts = figures[score.key], []
+        for name, other in others.items():
+            gain = (value - other) / score.least_gain
+            word = "better" if gain >= 1 else "worse" if gain <= -1 else "no better"
+            verdicts.append(f"{word} than {name} ({other:.2f})")
+        return f"its {score.results} are {' and '.join(verdicts)}: {score.title} {value:.2f}"
+    return ""
 
 
 def list_task_commands(folder: str, image: str | None = None) -> Iterator[tuple[str, list[str]]]:
@@ -70,7 +113,7 @@ def _describe_inputs(figures: Mapping[str, Any]) -> Iterator[str]:
         verdict = "" if _uses_input(figures) else "; not clearly higher, so the model may ignore its input"
         losses = f"{figures['own_inputs']:.2f}, and {figures['shuffled_inputs']:.2f} with shuffled inputs"
         yield f"loss of the target: {losses}{verdict}"
-    for name in (one for one in ("similarity", "pixel_error") if one in figures):
+    for name in (one for one in ("similarity", "pixel_error") if f"{one}_of_copy" in figures):
         baselines = f"copying the input: {figures[f'{name}_of_copy']:.3f}"
         if (tokenized := figures.get(f"{name}_of_tokenized_copy")) is not None:  # Older outputs lack it.
             baselines += f", and {tokenized:.3f} after the tokenizer"
