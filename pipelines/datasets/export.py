@@ -169,7 +169,8 @@ def _card(records: Records) -> str:
     card = make_card(settings, records.folders).model_copy(update={"licences": licences})
     spec = SPECS[records.family]
     privacy = _describe_privacy(records, settings.redaction)
-    return render_dataset_readme(card, records.left_out, spec.noun, spec.hub_task, privacy)
+    fallbacks = list(records.fallbacks.describe())
+    return render_dataset_readme(card, records.left_out, spec.noun, spec.hub_task, privacy, fallbacks)
 
 
 def _describe_privacy(records: Records, redaction: str | None) -> str:

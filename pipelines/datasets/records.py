@@ -27,6 +27,7 @@ from nextscale.jobs.curate.scores.licence_settings import COLUMN, UNKNOWN
 from nextscale.jobs.curate.scores.licences import Unlicensed, join_licences, values_of
 from nextscale.jobs.curate.split_copies import find_split_copies
 from nextscale.pipelines.datasets.choices import Images
+from nextscale.pipelines.datasets.fallback_captions import FallbackCaptions
 from nextscale.pipelines.datasets.originals import CroppedImages
 from nextscale.pipelines.datasets.private_texts import TextCleaner
 
@@ -118,11 +119,17 @@ class Records:
         """The filter that every exported text passes through."""
         return TextCleaner(self.recipe.curation.redact)
 
+    @cached_property
+    def fallbacks(self) -> FallbackCaptions:
+        """The counts of the exported captions that are only a folder's name, or a placeholder."""
+        return FallbackCaptions(self.recipe.curation.t2i.captions)
+
     @property
     def summary(self) -> str:
         """One line with the number of exported documents, and everything that was left out or changed."""
         written = self.licences.total()
-        notes = [f"{number:,} {why} and left out" for why, number in self.left_out.items()]
+        notes = list(self.fallbacks.describe())
+        notes += [f"{number:,} {why} and left out" for why, number in self.left_out.items()]
         notes += [f"{self.converted:,} converted to JPEG or PNG"] * bool(self.converted)
         notes += [f"{self.cropped:,} cropped as for training (originals can be exported)"] * bool(
             self.cropped
@@ -189,6 +196,7 @@ class Records:
         for folder in folders:
             own = self._read_raw_records(self.family, folder)
             crops = CroppedImages(self.recipe, folder, measured, partial(self._is_wanted, forgotten))
+            self._prepare_fallbacks(folder)
             for document, media in _documents(folder):
                 is_chosen = self.only is None or document.sample_id in self.only
                 is_validation = is_chosen and document.metadata.get(SPLIT) == VALIDATION
@@ -216,9 +224,15 @@ class Records:
                     self.left_out["repeated"] += 1
                 else:
                     seen.add(document.sample_id)
+                    self.fallbacks.count(document)
                     yield *self._choose_image(crops, document, media), self._credit(raw)
                 self._done += 1
                 self.report.progress(self._done, total, unit)
+
+    def _prepare_fallbacks(self, folder: str) -> None:
+        """Prepare to count the fallback captions in a folder, if it holds captioned images."""
+        if folder in self._images:
+            self.fallbacks.open_drop(self.folders["t2i/captioned"][self._images.index(folder)])
 
     def _find_split_copies(self, family: str) -> Collection[str]:
         """Return the names of a family's training records that are in its other splits too."""

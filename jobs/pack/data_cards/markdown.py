@@ -21,7 +21,7 @@ def as_markdown(card: DataCard) -> str:
 
 
 def render_dataset_readme(
-    card: DataCard, left_out: Mapping[str, int], noun: str, task: str, privacy: str
+    card: DataCard, left_out: Mapping[str, int], noun: str, task: str, privacy: str, fallbacks: Iterable[str]
 ) -> str:
     """Render the README of an exported dataset.
 
@@ -30,12 +30,14 @@ def render_dataset_readme(
         noun: the word for one document, such as "edit".
         task: the dataset's task category on the Hugging Face Hub.
         privacy: the paragraph that says which private data the export has removed.
+        fallbacks: the clauses that count the captions which are only a folder's name, or a placeholder.
     """
     blocks = [
         f"---\ntask_categories:\n- {task}\n---",
         "# Data card",
         f"This dataset has {sum(one.documents for one in card.licences):,} {noun}s, curated with "
         "nextscale. Each has the `license`, `author` and `origin` that its source states, if any.",
+        *(f"{one}. Such a caption was not written for its image." for one in fallbacks),
         *(f"Curated {noun}s that are left out as {why}: {number:,}." for why, number in left_out.items()),
         *_sources(card),
         *_licences(card),
