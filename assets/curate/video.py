@@ -218,7 +218,9 @@ def _something_kept(output: Published) -> Verdict:
     total, kept = reasons.total(), reasons.pop(None, 0)
     most = ", ".join(f"{reason} {number}" for reason, number in reasons.most_common(3))
     why = f"{kept} of {total} clips are kept; top rejection reasons: {most or 'none'}"
-    return Verdict(kept > 0 or total < MANY, why, {"clips": total, "kept": kept})
+    is_fine = kept > 0 or total < MANY
+    fix = "" if is_fine else ". Add other videos, or relax those limits in curation.video"
+    return Verdict(is_fine, why + fix, {"clips": total, "kept": kept})
 
 
 def _frames(output: Published) -> Verdict:

@@ -122,7 +122,9 @@ def find_left_out(
             has been trained on a family goes on with it, even if none of its documents can be held out.
     """
     left_out = {
-        one: "curation kept none of its records" for one in _list_families(choice) if not documents.get(one)
+        one: "curation kept none of its records. `nextscale trace FILE` says why"
+        for one in _list_families(choice)
+        if not documents.get(one)
     }
     index, uncut = sides.load(), replace(choice, cutter=None)
     for name, family in small.items():
@@ -137,7 +139,8 @@ def find_left_out(
         elif not (is_trained and (is_held_out or earlier is not None or NOT_SELECTED in reasons)):
             left_out[name] = (
                 f"its {documents[name]:,} document{'s' * (documents[name] != 1)} cannot be split into "
-                "training and held-out data, since documents that share an image or a video stay together"
+                "training and held-out data, since documents that share an image or a video stay together. "
+                "Add data from other images or videos"
             )
     return left_out
 

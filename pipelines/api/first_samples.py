@@ -92,7 +92,7 @@ def sample_grid_of(folder: str) -> str | None:
 
 
 def _describe_data(recipe: Recipe) -> str | None:
-    """Return a message about the number of images and what they can teach, or None if it is unknown."""
+    """Return a message about the number of images and what they can teach, or None if that is unknown."""
     if not (images := count_images(recipe)):
         return None
     subject = recipe.curation.t2i.main_subject
@@ -103,5 +103,7 @@ def _describe_data(recipe: Recipe) -> str | None:
             f"data: about {images:,.0f} images, of which each drop keeps the {subject.max_images:,} most "
             f"typical. To keep more, set curation.t2i.main_subject.max_images and stages.{name}.{length}"
         )
+    if recipe.model.pretrained:  # The lessons hold for a new model, which reads each image far more often.
+        return None
     lesson = next(text for limit, text in _LESSONS.items() if images < limit)
     return f"data: about {images:,.0f} images; {lesson}"

@@ -123,7 +123,7 @@ def _describe_training_data(result: StageResult) -> str:
     """
     counts = result.counts
     if unread := counts.rejected.get("not_reached"):
-        return f"; too few steps to reach {unread:,} of {format_count(counts.total, 'pack')}"
+        return f"; read {counts.total - unread:,} of {format_count(counts.total, 'pack')}"
     if counts.kept == counts.total:
         return ""
     images = format_count(counts.total, "image")

@@ -202,7 +202,7 @@ HELD_OUT = Counts(total=40, kept=39, rejected={"held_out": 1})
             "training/sft",
             Counts(total=27, kept=20, rejected={"not_reached": 7}),
             LOSSES,
-            f"{TRAINED}; too few steps to reach 7 of 27 packs",
+            f"{TRAINED}; read 20 of 27 packs",
         ),
         (
             "tokenizer/pixel",
