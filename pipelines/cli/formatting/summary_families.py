@@ -31,11 +31,24 @@ class _Score:
     least_gain: float
     """The smallest difference that makes a result better. It is negative if lower scores are better."""
 
+    def compare(self, figures: Mapping[str, Any]) -> dict[str, str]:
+        """Return `better`, `worse` or `no better` for each baseline with this score, by its suffix."""
+        gains = {
+            suffix: (figures[self.key] - figures[self.key + suffix]) / self.least_gain
+            for suffix in _BASELINES
+            if self.key + suffix in figures
+        }
+        return {
+            suffix: "better" if gain >= 1 else "worse" if gain <= -1 else "no better"
+            for suffix, gain in gains.items()
+        }
 
+
+_PIXEL_ERROR = _Score("pixel_error", "pixel error", "images", -0.01)
 # A blurred image has a low pixel error, so the similarity decides if there is one.
 _SCORES = (
     _Score("similarity", "similarity to the target", "images", 0.03),
-    _Score("pixel_error", "pixel error", "images", -0.01),
+    _PIXEL_ERROR,
     _Score("word_overlap", "word overlap with the target", "texts", 0.05),
 )
 _BASELINES = {"_at_start": "at the start", "_of_tokenized_copy": "a copy of the input"}
@@ -65,21 +78,20 @@ def describe_families(folder: str, stage: str, verbose: bool = False) -> Iterato
 
 def _judge_results(figures: Mapping[str, Any]) -> str:
     """Say whether a family's results beat the start and a copy of the input. Return "" without scores."""
-    for score in _SCORES:
-        others = {
-            name: figures[score.key + suffix]
-            for suffix, name in _BASELINES.items()
-            if score.key + suffix in figures
-        }
-        if not others:
-            continue
-        value, verdicts = figures[score.key], []
-        for name, other in others.items():
-            gain = (value - other) / score.least_gain
-            word = "better" if gain >= 1 else "worse" if gain <= -1 else "no better"
-            verdicts.append(f"{word} than {name} ({other:.2f})")
-        return f"its {score.results} are {' and '.join(verdicts)}: {score.title} {value:.2f}"
-    return ""
+    score = next((one for one in _SCORES if one.compare(figures)), None)
+    if score is None:
+        return ""
+    words = score.compare(figures)
+    verdicts = (
+        f"{word} than {_BASELINES[suffix]} ({figures[score.key + suffix]:.2f})"
+        for suffix, word in words.items()
+    )
+    line = f"its {score.results} are {' and '.join(verdicts)}: {score.title} {figures[score.key]:.2f}"
+    # An encoder hardly sees an edit of colours. A blur lowers the pixel error too, but it loses similarity.
+    is_level = score is not _PIXEL_ERROR and words.get("_at_start") == "no better"
+    if is_level and set(_PIXEL_ERROR.compare(figures).values()) == {"better"}:
+        line += ". By pixel error, which sees colours, they are better"
+    return line
 
 
 def list_task_commands(folder: str, image: str | None = None) -> Iterator[tuple[str, list[str]]]:

@@ -40,6 +40,18 @@ def test_a_falling_loss_is_followed_by_a_verdict_on_the_results_and_by_the_sheet
     assert loss == "  subject: 4.89 to 4.70 (7 held out)"
     assert others[0].strip().startswith(verdict)
     assert others[-1].endswith(str(sheet))
+    assert "By pixel error" not in others[0]
+
+
+def test_a_gain_in_colours_is_named_if_the_similarity_is_level(tmp_path):
+    scores = {
+        "similarity": 0.46,
+        "similarity_at_start": 0.45,
+        "pixel_error": 0.1,
+        "pixel_error_at_start": 0.13,
+    }
+    folder = commit(tmp_path, "evaluation/last/families", [], families={"edit": FALLEN | scores})
+    assert list(describe_families(folder, "last"))[2].endswith("which sees colours, they are better")
 
 
 @pytest.mark.parametrize(
