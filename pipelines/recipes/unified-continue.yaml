@@ -191,7 +191,7 @@ fit:
       when: {device: cpu}
       assumes: [reinforcement.workers]
       values: {reinforcement.threads: $threads}
-    no_grpo:           # The 10 steps that a CPU has time for change nothing. Setting any key of the section adds them.
+    no_grpo:           # The 10 steps that a CPU has time for hardly help. Setting any key of the section adds them.
       when: {device: cpu, cluster: false}
       assumes: [reinforcement]
       values: {reinforcement: null, evaluation.stages: [pretrain_large]}
