@@ -41,6 +41,12 @@ CHANGED_FOR_NEW_HOMES = {
         "curation.video.filters.max_looks_rank",
         "curation.video.filters.max_clarity_rank",
     ),
+    "unified": (
+        "reinforcement",
+        "evaluation.stages",
+        "curation.video.max_asked",
+        "family_evaluation.compare_with_start",
+    ),
     "one-": ("curation.t2i.altered_copies",),
     "demo": ("curation.check_texts", "inference.reduced_decoding"),
 }
