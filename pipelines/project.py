@@ -40,7 +40,7 @@ def load_recipe(path: str | None = None, overrides: list[str] | None = None) -> 
     home_file = HomeFile(defaults=list_changed_defaults()) if path else read_home_file(open_home())
 
     # The text of a shipped recipe relies on the current defaults.
-    is_shipped = chosen != DEMO_RECIPE and Path(chosen).resolve().is_relative_to(SHIPPED.resolve())
+    is_shipped = Path(chosen).resolve().is_relative_to(SHIPPED.resolve())
     current = list_changed_defaults() if is_shipped else {}
 
     def convert(values: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
@@ -68,7 +68,7 @@ def project_from_environment() -> Project:
         return Project(recipe, resolve_home())
     from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 
-    workspace = draft_with_fit(None, path)
+    workspace = draft_with_fit(None, path or DEMO_RECIPE)
     return Project(workspace.recipe, workspace.home, around_step=contextmanager(partial(_store, workspace)))
 
 

@@ -25,8 +25,9 @@ from nextscale.jobs.curate.behaviour import Behaviour, load_behaviour
 from nextscale.jobs.curate.faces.settings import Blurring
 from nextscale.jobs.curate.redaction.settings import Redacting
 from nextscale.jobs.ingest.sources.settings import Sources
-from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
+from nextscale.pipelines.project import load_recipe
 from nextscale.pipelines.workspace.recipes.drafting import begin
+from tests.shipped_recipes import ALL_FAMILIES
 
 PLUGIN = """\
 from pathlib import Path
@@ -64,7 +65,7 @@ def enable_all_families(root, files=lambda _family: [], text="A text."):
 @pytest.fixture(scope="module")
 def recipe(tmp_path_factory):
     overrides = enable_all_families(tmp_path_factory.mktemp("plugin"))
-    return load_recipe(DEMO_RECIPE, [*overrides, "curation.edit.synthetic={}"])
+    return load_recipe(ALL_FAMILIES, [*overrides, "curation.edit.synthetic={}"])
 
 
 @pytest.fixture(scope="module")

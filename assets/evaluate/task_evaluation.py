@@ -10,6 +10,7 @@ from nextscale.assets.train.training import GPUS
 from nextscale.infra.job import Resources
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.evaluate.tasks.settings import TASKS, TaskEvaluationSettings
+from nextscale.jobs.ingest.sources.settings import ScenesSource
 from nextscale.jobs.train.settings import HOW_IT_RUNS, TrainSettings
 
 _STANDARD_ERRORS = 2.0
@@ -31,6 +32,7 @@ def assets(recipe: Recipe, training: str | None = None) -> list[JobAsset]:
         level=recipe.levels[recipe.training(last).level],
         first=TrainSettings(stage_name=first, stage=recipe.stages[first], model=recipe.model),
         training_seed=recipe.training_seed,
+        one_shape=isinstance(recipe.sources.t2i, ScenesSource) and recipe.sources.t2i.one_shape,
     )
     return [
         JobAsset(

@@ -1,77 +1,91 @@
-"""Time the demo stage by stage in an empty home, in turn with the demo of an earlier commit.
+"""Time the demo in an empty home for several seeds, and record its scores, its controls and its warnings.
 
-Each command is timed as a whole, from outside. The last home is then run again, with cached outputs. Run
-`python -m bench.orchestration.demo` on an idle machine.
+    python -m bench.orchestration.demo [FOLDER] [--seeds 0 1 2]
+
+Each command is timed as a whole, from outside, so run this on an idle machine. The homes stay in FOLDER,
+where `bench.quality.demo_stages` can go on from the first.
 """
 
 from __future__ import annotations
 
 import argparse
-import compileall
 import json
 import os
-import statistics
 import subprocess
 import sys
 import time
+from dataclasses import replace
 from pathlib import Path
+from statistics import fmean
 from tempfile import TemporaryDirectory
 from typing import Any
 
 from bench.harness import write_result
 
 PACKAGES = ["dagster", "deepspeed", "ray", "torch", "transformers"]
-HELD = ("asset", "state", "files", "bytes")
-"""The fields reported for each asset in the final home."""
-EVALUATION = "evaluation/sft/fixed_prompts"
+TASKS = "evaluation/sft/tasks"
 
 _ROOT = Path(__file__).parents[2]
 _SOURCE_FOLDERS = ("assets", "infra", "jobs", "model", "pipelines", "src")
+_COMMAND = Path(sys.executable).parent / "nextscale"
 
 
 def main() -> None:
-    """Run both demos in turn, and record their times and scores, and the outputs of this checkout's."""
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("home", nargs="?", help="an empty folder, in which the last run's home is kept")
-    parser.add_argument("--against", default="7fcababc", help="the earlier commit; by default release 0.6.0")
-    parser.add_argument("--rounds", type=int, default=2, help="the number of runs of each commit")
+    """Run the demo once for each seed, and write the results file."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("folder", nargs="?", help="an empty folder, in which the homes are kept")
+    parser.add_argument("--seeds", type=int, nargs="+", default=[0, 1, 2], help="the recipe's seeds")
     options = parser.parse_args()
-    runs: dict[str, list[tuple[float, dict[str, Any]]]] = {"earlier": [], "current": []}
     with TemporaryDirectory() as temporary:
-        checkouts = {"earlier": export_commit(options.against, Path(temporary, "code")), "current": _ROOT}
-        for number in range(1, options.rounds + 1):
-            for name, checkout in checkouts.items():
-                is_kept = options.home and (name, number) == ("current", options.rounds)
-                home = options.home if is_kept else f"{temporary}/{name}-{number}"
-                runs[name].append(timed_run(home, checkout))
-        again, found = timed_run(home, _ROOT)
-        held = [{key: a[key] for key in HELD} for a in json.loads(status(home))["assets"]]
-    seconds = {name: [round(one, 1) for one, _ in own] for name, own in runs.items()}
-    first, (_, made), (_, earlier) = (
-        statistics.mean(seconds["current"]),
-        runs["current"][-1],
-        runs["earlier"][-1],
-    )
-    figures = {
-        "seconds_first": round(first, 1),
-        "seconds_again": round(again, 1),
-        "again_over_first": round(again / first, 3),
-        "against": options.against,
-        "seconds_by_round": seconds,
-        "current_over_earlier": round(first / statistics.mean(seconds["earlier"]), 3),
-        "scores": {"earlier": read_scores(earlier), "current": read_scores(made)},
-        "reused_again": all(a["reused"] for a in found["assets"]),
-        "conserved": made["conserved"],
-        "stages": [
-            {"asset": a["asset"], "counts": a["counts"], "seconds": round(a["seconds"], 1)}
-            for a in made["assets"]
-        ],
-        "evaluation": made["figures"][EVALUATION],
-        "losses": made["losses"],
-        "held": held,
+        folder = Path(options.folder or temporary)
+        runs = {str(seed): measure_demo(str(folder / f"seed-{seed}"), seed) for seed in options.seeds}
+    write_result("demo", {"seeds": runs}, PACKAGES)
+
+
+def measure_demo(home: str, seed: int) -> dict[str, Any]:
+    """Run the demo in a new home and then again, and return the times, warnings, counts and scores."""
+    start = time.monotonic()
+    command = [str(_COMMAND), "demo", "--home", home, "--set", f"seed={seed}"]
+    done = subprocess.run(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, check=True)
+    middle = time.monotonic()
+    again = json.loads(nextscale("run", "--home", home, "--json"))
+    seconds_again = time.monotonic() - middle
+    print(done.stdout, flush=True)
+    return {
+        "seconds": round(middle - start, 1),
+        "seconds_again": round(seconds_again, 1),
+        "reused_again": all(one["reused"] for one in again["assets"]),
+        "conserved": again["conserved"],
+        "warnings": [line for line in done.stdout.splitlines() if "warning" in line.lower()],
+        "rejected": {one["asset"]: one["counts"]["rejected"] for one in again["assets"]},
+        "losses": again["losses"],
+        "tasks": again["figures"][TASKS]["tasks"],
+        "shuffled_instructions": score_shuffled_instructions(home),
     }
-    print_table(figures)
-    write_result("demo", figures, PACKAGES)
+
+
+def score_shuffled_instructions(home: str) -> dict[str, float]:
+    """Return the accuracy of each task with an image and a text, if every test gets the next test's text."""
+    # These imports are slow, and other benchmarks need only this module's helpers.
+    from nextscale import Project
+    from nextscale.jobs.evaluate.tasks.solve import solve_examples
+    from nextscale.jobs.generate.generator import Generator
+    from nextscale.jobs.sample_data.scenes.one_shape_tasks import list_tasks
+    from nextscale.jobs.sample_data.scenes.tasks import TEST_SEED
+    from nextscale.pipelines.workspace.home import resume
+
+    recipe, folders = resume(home).recipe, {one.asset: str(one.folder) for one in Project(home=home).status()}
+    assert recipe.task_evaluation is not None
+    parts = folders["training/sft"], folders["tokenizer/decoder"]
+    generator, scores = Generator.load(*parts, recipe.levels["demo"], recipe.model.text_tokenizer), {}
+    for task in list_tasks():
+        tests = task.make_examples(TEST_SEED, recipe.task_evaluation.examples)
+        if len(tests[0].request) > 1:
+            pairs = zip(tests, [*tests[1:], tests[0]], strict=True)
+            shuffled = [replace(other.with_image_of(one), check=one.check) for one, other in pairs]
+            results = solve_examples(generator, shuffled, recipe.evaluation.sampling)
+            scores[task.name] = fmean(one.check(result) for one, result in zip(tests, results, strict=True))
+    return scores
 
 
 def export_commit(commit: str, folder: Path) -> Path:
@@ -82,25 +96,6 @@ def export_commit(commit: str, folder: Path) -> Path:
     )
     subprocess.run(["tar", "-x"], cwd=folder, input=archive.stdout, check=True)
     return folder
-
-
-def timed_run(home: str, checkout: Path) -> tuple[float, dict[str, Any]]:
-    """Run a checkout's demo recipe in a home, and return its wall-clock seconds and its JSON output."""
-    for name in _SOURCE_FOLDERS:
-        compileall.compile_dir(checkout / name, quiet=1)
-    start = time.monotonic()
-    out = nextscale("run", "--recipe", "demo", "--home", home, "--json", checkout=checkout)
-    return time.monotonic() - start, json.loads(out)
-
-
-def read_scores(result: dict[str, Any]) -> dict[str, float]:
-    """Return a run's accuracies on the fixed prompts and on the benchmark, and its last held-out loss."""
-    scores = {"training/sft: held-out loss": result["losses"]["training/sft"]["last"]["loss/held_out"]}
-    for stage in ("sft", "rl"):
-        prompts, benchmark = (f"evaluation/{stage}/{name}" for name in ("fixed_prompts", "scenes"))
-        scores[prompts] = result["figures"][prompts]["overall_accuracy"]
-        scores[benchmark] = result["figures"][benchmark]["Overall"]
-    return scores
 
 
 def status(home: str) -> str:
@@ -114,21 +109,10 @@ def nextscale(*arguments: str, checkout: Path | None = None) -> str:
     With a `checkout`, the command runs that folder's code instead of the installed code.
     """
     environment = {**os.environ, "PYTHONPATH": str(checkout / "src")} if checkout else None
-    command = Path(sys.executable).parent / "nextscale"
     done = subprocess.run(
-        [command, *arguments], env=environment, stdout=subprocess.PIPE, text=True, check=True
+        [_COMMAND, *arguments], env=environment, stdout=subprocess.PIPE, text=True, check=True
     )
     return done.stdout
-
-
-def print_table(figures: dict[str, Any]) -> None:
-    """Print each stage's record counts and seconds, followed by the total seconds of both runs."""
-    for stage in figures["stages"]:
-        counts = stage["counts"]
-        records = f"{counts['total']:>7} in {counts['kept']:>7} kept"
-        print(f"{stage['asset']:<40} {records} {stage['seconds']:>7} s")
-    print(f"first {figures['seconds_first']} s, again {figures['seconds_again']} s")
-    print(f"{figures['current_over_earlier']} times as long as {figures['against']}; {figures['scores']}")
 
 
 if __name__ == "__main__":

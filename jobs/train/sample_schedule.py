@@ -25,6 +25,9 @@ FIRST_SECONDS = 120.0
 MAX_SECONDS = 1800.0
 """The interval at which the doubling of the intervals ends."""
 
+EARLY_STEPS = (1, 10, 100)
+"""The steps whose samples show how a model leaves its random weights, long before its first checkpoint."""
+
 MAX_COST = 0.03
 """The greatest ratio of the time that sampling took to the training time before the next samples."""
 
@@ -63,7 +66,14 @@ class TrainingSamples:
     """The sample images of one training, on rank 0. Any failure, such as out-of-memory, turns them off."""
 
     def __init__(
-        self, sampler: Sampler, world: World, output: str, steps: int, at_checkpoints: bool, has_weights: bool
+        self,
+        sampler: Sampler,
+        world: World,
+        output: str,
+        steps: int,
+        at_checkpoints: bool,
+        has_weights: bool,
+        is_new_model: bool = False,
     ) -> None:
         """Set up the samples of a training of `steps` steps.
 
@@ -71,14 +81,18 @@ class TrainingSamples:
             at_checkpoints: whether every checkpoint gets samples, besides the steps that the clock selects.
             has_weights: whether this process has all weights. If not, the first samples that are due only
                 log why there are none.
+            is_new_model: whether the training starts from random weights. `EARLY_STEPS` then count as
+                checkpoints.
         """
         self._sampler, self._world, self._output = sampler, world, output
         self._at_checkpoints, self._has_weights = at_checkpoints, has_weights
+        self._is_new_model = is_new_model
         self._schedule, self._is_on = SampleSchedule(steps), True
 
     def after_step(self, step: int, model: NextScaleTransformer, is_checkpoint: bool) -> None:
         """Generate, store and show samples after `step` steps, if they are due."""
         is_due = self._schedule.is_due(step)
+        is_checkpoint |= self._is_new_model and step in EARLY_STEPS
         if not (self._is_on and (is_due or (is_checkpoint and self._at_checkpoints))):
             return
         if self._has_weights:

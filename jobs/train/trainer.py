@@ -379,7 +379,9 @@ def _schedule_samples(task: Task[TrainSettings], world: World) -> TrainingSample
         not previews or previews.at_checkpoints,
         _choose_zero_stage(stage, world) != 3,
     )
-    return TrainingSamples(task.sampler, world, task.output, stage.steps, at_checkpoints, has_weights)
+    is_continued = any(key.startswith("training/") for key in task.inputs)
+    is_new = not (is_continued or stage.start_from or task.settings.model.pretrained)
+    return TrainingSamples(task.sampler, world, task.output, stage.steps, at_checkpoints, has_weights, is_new)
 
 
 def _read_earlier_metrics(start_from: str | None) -> list[Row]:

@@ -82,7 +82,7 @@ nothing is built twice.
 _EXAMPLES = """
 Examples (each command's `--help` has more):
 
-- `nextscale demo`: run the whole pipeline on a laptop, from images to a trained model, without downloads
+- `nextscale demo`: run the whole pipeline on a laptop, from images to a new model, without downloads
 - `nextscale up`: view the results in a browser
 - `nextscale generate "a red circle" -o circle.png`: generate an image with the trained model
 - `nextscale run ./data`: train on your own photos, edits, subjects or videos

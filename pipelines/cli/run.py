@@ -34,21 +34,14 @@ if TYPE_CHECKING:
 EVALUATION, TRAINING = "evaluation/", "training/"
 
 FROM_SCRATCH = [
-    "sources.t2i.count=3000",
-    "tokenizer.semantic={steps: 250, batch_size: 64, learning_rate: 4e-3, warmup_steps: 20}",
+    "tokenizer={preset: scenes, level: demo, workers: 1, threads: 2, batch_size: 16}",
+    "tokenizer.losses={perceptual: 0}",
+    "tokenizer.semantic={steps: 150, batch_size: 64, learning_rate: 4e-3, threads: 2, side: 32}",
     "tokenizer.pixel={steps: 800, learning_rate: 1e-3, warmup_steps: 20}",
     "tokenizer.joint={steps: 200, learning_rate: 5e-4, warmup_steps: 20}",
     "tokenizer.decoder={steps: 400, learning_rate: 1e-3, warmup_steps: 20}",
-    "stages.alignment.start_from=null",
-    "stages.alignment.learning_rate=2e-3",
-    "stages.pretrain_256.workers=2",
-    "stages.pretrain_256.steps=400",
-    "stages.pretrain_256.learning_rate=2e-3",
-    "stages.pretrain_256.final_learning_rate=0.5",
-    "stages.pretrain_512.steps=700",
-    "stages.pretrain_512.learning_rate=2e-3",
 ]
-"""The overrides that make the demo recipe train from random weights, for `--from-scratch`."""
+"""The overrides that make the demo train its own image tokenizer, for `--from-scratch`."""
 
 _VerboseOption = Annotated[
     bool,
@@ -176,20 +169,19 @@ def demo(
         bool,
         typer.Option(
             "--from-scratch",
-            help="Train from random weights. The training is too short for the model to follow prompts well.",
+            help="Also train the image tokenizer, instead of using the one that comes with nextscale.",
         ),
     ] = False,
     verbose: _VerboseOption = False,
 ) -> None:
-    """Run the whole pipeline, from captioned images to a trained model, in minutes on two cores.
+    """Train a new model through the whole pipeline, in minutes on two cores and without downloads.
 
-    The demo generates 64x64 scenes of coloured shapes, with edits, subject pairs, videos and texts, and
-    curates them. It trains an image tokenizer, extracts and packs tokens, and trains a transformer in the
-    paper's stages. It then scores every task from the pixels, before and after this training.
+    The demo generates 32x32 images of coloured shapes, with edits, subject pairs and videos, and curates
+    them. It extracts and packs their tokens, and trains a transformer with the paper's architecture from
+    random weights. It then scores every task from the pixels, before and after this training.
 
-    Every training starts from `scenes-v2`, a model that comes with nextscale. The demo's data teaches that
-    model one more kind of edit. If the demo is interrupted, run it again to continue. A second run recomputes
-    nothing.
+    The image tokenizer is that of the shipped model `builtin`. If the demo is interrupted, run it again to
+    continue. A second run recomputes nothing.
     """
     from nextscale.pipelines.api.views.lines import brief_lines
 

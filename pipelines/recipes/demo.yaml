@@ -1,291 +1,208 @@
 # yaml-language-server: $schema=recipe.schema.json
 # The whole pipeline on a laptop, without downloads: `nextscale demo`.
 #
-# It continues the shipped model `scenes-v2`, which knows every task below except one: changing the lighting.
-# The demo's edits teach that skill, and the rest of its data limits how much the model forgets of the others.
+# A new transformer with the paper's architecture learns to generate, describe and edit images of one shape, to put
+# that shape on another background, and to predict a video's next frame. Only the image tokenizer is pretrained.
 #
 # A recipe describes a whole project. Results depend only on this file and the sources, so the same recipe gives
 # the same bytes. After you change a line, only the outputs that depend on it are rebuilt.
-# Change a setting for one run with `nextscale demo --set stages.alignment.steps=20`, or copy the file
+# Change a setting for one run with `nextscale demo --set stages.sft.steps=20`, or copy the file
 # and run the copy with `nextscale run --recipe my.yaml`. Misspelt keys are errors; they are never ignored.
 
 format: 3
 name: demo
 seed: 0          # for everything random: shuffles, self-correction, initial weights
 
-# Where the images come from. `scenes` renders images of 1 to 4 coloured shapes, with captions. The content
-# of every scene is known, so the trained model can be scored from the pixels it generates.
+# Where the data comes from. These sources render scenes of one coloured shape, with a few bad records planted
+# among them. The content of every scene is known, so the trained model can be scored from the pixels it generates.
 # Other kinds include `folder`, `webdataset` and `parquet`; see folder.yaml.
 sources:
-  t2i:
+  t2i:                  # captioned images; some are blank
     kind: scenes
-    count: 300
-    size: 64            # pixels per side
-    shard_records: 150  # images per shard: the unit of work for one worker
+    one_shape: true
+    count: 1800
+    size: 32            # pixels per side
+    shard_records: 900  # images per shard: the unit of work for one worker
     drop_shards: 64     # shards per drop: the partition that you see and re-run
   edit:                 # pairs before and after an edit; one subset is of poor quality and gets rejected
     kind: scene_edits
-    count: 500
-    shard_records: 250
+    one_shape: true
+    count: 3000
+    size: 32
+    shard_records: 1500
     wrong: 0.05         # the fraction of pairs that do not follow their instruction
-    tasks: &edits {lighting: 8, recolour: 1, add: 1, remove: 1, move: 1}
-  subject:              # albums in which a shape recurs
+    tasks: &edits {recolour: 5, replace: 2}
+  subject:              # albums that show one shape on each background, and then another shape
     kind: scene_albums
-    count: 60
-    shard_records: 30
-    alone: true         # no caption names the shape, so the model must read it from the reference image
-  video:                # short videos; if something moves in a video, its frames become a document
+    one_shape: true
+    count: 1280
+    size: 32
+    album_pictures: 4
+    shard_records: 640
+  video:                # short videos in which the shape moves left or right; in some, nothing moves
     kind: scene_videos
-    count: 32
-    shard_records: 16
-    only: step          # a shape moves by one cell; without this line, camera motion is generated and rejected
-  text:                 # texts about scenes; a tenth of them are low-quality
-    kind: scene_texts
-    count: 100
-    shard_records: 50
+    one_shape: true
+    count: 360
+    shard_records: 180
 
 # Curation: every record is kept, rejected with a reason, or errored; none is lost. Rejected records keep
 # their row and scores in the catalogue, so you can look at them to tune the thresholds.
 curation:
   t2i:
-    filters:            # drawings are flatter than photos, so most limits are looser than the defaults
-      min_side: 64
-      min_entropy: 0.27    # bits; rejects the emptiest images
-      min_sharpness: 10    # rejects the faintest images, such as yellow on white
-      max_border: 0.94     # rejects images with only one small shape in a corner
-      max_frame: 1         # off: a large square would look like a framed image
-    duplicates:
-      max_distance: 2            # bits of the 64-bit perceptual hash
-      max_colour_difference: 4   # in brightness or tint, on a scale from 0 to 255
-    altered_copies: null         # a mirrored scene is another scene, with another caption
-    topics:
-      by: picture       # classifies the image's embedding from the `semantic` encoder below; or `caption`
-      prompt: a {}      # template that makes a word read like a caption
-      taxonomy:         # words for each topic; the topic nearest to the image wins
-        crosses: [cross, crosses]
-        stars: [star, stars]
-        triangles: [triangle, triangles]
-        squares: [square, squares]
-        circles: [circle, circles]
-    balance:
-      max_share: 0.25   # no topic is more than a quarter of the result
-    captions:
-      min_characters: 3
-  understanding:        # the same images with questions and answers
-    rewritten: 0.4      # each number is a fraction of the images; without a VLM, captions are not rewritten
-    knowledge: 0.2      # questions about colours and counts, answered from the known content of a scene
-    inverted: 0.1       # the image first, then its caption
-    text_rich: null     # scenes contain no text
-  edit:
-    target: *edits      # the weight of each kind of edit in the curated mix
-    synthetic:          # edits made from the curated images, for tasks that are rare in the source
-      per_picture: 0.2
-  subject:
-    filters:
-      min_side: 64
-      min_entropy: 0.27
-      min_sharpness: 10
-      max_border: 0.94
+    filters: &filters   # drawings are flatter than photos, so these limits are looser than the defaults
+      min_side: 32
+      min_entropy: 0.1  # bits; rejects the blank images
+      min_sharpness: 0
+      max_border: 1
       max_frame: 1
-    max_similarity: 0.999
+    duplicates: &exact  # these images all look alike, so only equal ones count as duplicates
+      max_distance: 0            # bits of the 64-bit perceptual hash
+      max_colour_difference: 0   # in brightness or tint, on a scale from 0 to 255
+    altered_copies: null
+    embedding: {}       # gives each image the aesthetic score by which the stage `continued` selects
+  understanding:        # each image, followed by its caption
+    {inverted: 1, rewritten: 0, knowledge: 0, text_rich: null}
+  edit:
+    filters: {min_side: 32}
+    target: *edits      # the weight of each kind of edit in the curated mix
+  subject:
+    filters: *filters
+    duplicates: *exact
     min_similarity: -1  # off: the small encoder finds a shape on another background dissimilar
+    max_similarity: 1
   video:
-    filters: {max_looks_rank: 1, max_clarity_rank: 1}   # a rank of 1 keeps all clips; 0.3 keeps the best 30%
-    motion:
-      min_change: 0.001 # the fraction of the frame that must move; a small shape covers little of it
-  text:
-    filters:
-      min_words: 30
-  thinking:             # riddles about the same images, and the chain of thought that solves them
-    share: 0.5
+    duplicates: *exact
+    crop_bars: false    # a black background is no letterbox
+    max_frames: 2
 
-# Resolution levels: the token grids of an image, coarse to fine. The finest grid of `demo` has 8x8 cells of
-# 8x8 pixels, so an image of 64x64 pixels takes 130 tokens. The level `small` has half the size, and takes
-# 30 tokens. The tokenizer and each stage name the level that they use.
+# Resolution levels: the token grids of an image, coarse to fine. The finest grid has 4x4 cells of 8x8 pixels, so
+# an image of 32x32 pixels takes 1 + 4 + 9 + 16 = 30 tokens. Each stage names the level that it uses.
 levels:
-  small:
-    schedule: [1, 2, 3, 4]
-    cell: 8
-  demo:
-    schedule: [1, 2, 3, 4, 6, 8]
-    cell: 8             # pixels per cell of the finest grid
-    max_frames: 2       # frames per video; more would not fit into a pack
+  demo: {schedule: [1, 2, 3, 4], cell: 8}
 
-# The image tokenizer: turns images into codebook indices and back. First, a small encoder learns image
-# semantics from the captions. Then the tokenizer is trained in three stages.
-# `start_from: scenes-v2/...` continues from the shipped model, so the first stages take only a few steps.
-# `nextscale demo --from-scratch` starts from new weights instead, with more steps and higher learning rates.
-# `--set tokenizer.pretrained=scenes-v2` uses that model's tokenizer as it is, without any training.
+# The image tokenizer turns images into codebook indices and back. This one comes with nextscale.
+# `nextscale demo --from-scratch` trains a new one instead, in the paper's three stages; folder.yaml has such a section.
 tokenizer:
-  preset: scenes
-  level: demo
-  workers: 1            # 1 trains in the run's own process
-  threads: 2            # affects rounding, so the recipe sets it, and not the machine
-  batch_size: 8
-  checkpoint_every: 200 # a killed run continues from the last checkpoint
-  losses:
-    perceptual: 0       # off: LPIPS needs VGG-16's weights, which would have to be downloaded
-  min_psnr: 20          # decibels on held-out images; below this, later steps do not start
-  min_codebook_use: 0.5
-  semantic:             # learns to match images and captions
-    start_from: scenes-v2/semantic
-    steps: 4
-    batch_size: 64
-    threads: 2
-    learning_rate: 2e-4
-    warmup_steps: 5
-    side: 64
-  pixel:                # 1. the pixel branch alone
-    start_from: scenes-v2/joint
-    steps: 4
-    learning_rate: 1e-5
-    warmup_steps: 5
-  joint:                # 2. both branches with a shared index; the pixel branch comes from stage 1
-    start_from: scenes-v2/joint
-    steps: 4
-    learning_rate: 1e-5
-    warmup_steps: 5
-  decoder:              # 3. a pixel decoder with twice the width and depth; the indices do not change
-    start_from: scenes-v2/decoder
-    extra_families: [edit]   # the shipped decoder has never seen the colours of another lighting
-    steps: 150
-    learning_rate: 1e-3
-    warmup_steps: 5
+  pretrained: builtin
+
+tokenizer_evaluation:
+  pictures: 32
 
 # Token extraction. For some inputs, one of the few nearest codes is sampled instead of taking the nearest.
 # The targets of later scales compensate for the error, so that the model learns to correct its own mistakes.
 tokens:
-  batch_size: 32        # images this small encode three times as fast in batches
+  batch_size: 64        # images this small encode much faster in batches
   self_correction:
     # The paper samples 60% of the tokens from the 50 nearest of 32,768 codes, and trains on billions of
     # images. Such tokens make prediction harder, so this short run uses few of them.
-    probability: 1.0    # fraction of the images that get self-correction
+    probability: 0.3    # fraction of the images that get self-correction
     share: 0.1          # fraction of each scale's tokens that are sampled
     top_k: 2            # number of nearest codes to sample from
 
-# The transformer, which reads text and generates images scale by scale.
+# The transformer, from random weights. As in the paper, it has one head for words and codes, and each scale's input
+# is the residual of the scale before.
 model:
   preset: tiny
-  # The input of each scale is the sum of all coarser scales. With the paper's `residual`, the model must
-  # collect the coarser scales through attention, which takes longer to learn than the demo runs.
-  input_features: accumulated
+  sizes: {hidden: 96, layers: 3, heads: 3, kv_heads: 3, intermediate: 256}
   context_mode: final   # an input image takes one position for each cell of its finest grid
 
-# The paper's training stages, scaled down. Each stage starts from the weights of the one before. The shipped
-# model is already pretrained, so the first four stages take only a few steps, and `sft` teaches the new skill.
+# The paper's training stages, scaled down. Each stage starts from the weights of the one before. The section `fit`
+# at the end leaves out the trainings that gain nothing here.
 stages:
-  alignment:            # trains only the new weights for images: connector, embeddings, output rows
-    start_from: scenes-v2/transformer
-    dialogue: false     # plain documents, as in pretraining; `sft` returns to the chat format that the model knows
-    level: small
+  alignment:            # trains only the weights for images: connector, embeddings, output rows
+    level: demo
     trainable: new
-    steps: 10
-    packs_per_step: 2   # in total, over all workers
-    workers: 1          # trains in the run's own process; starting workers would take longer than these steps
+    steps: 20
+    workers: 1
     threads: 2
-    learning_rate: 1e-5
-    warmup_steps: 2
+    learning_rate: 4e-3
     packing: &packing
-      max_tokens: 640   # token cap of a pack; documents are packed by compute
+      max_tokens: 1200  # token cap of a pack; documents are packed by compute
       fill: 1.0
-      held_out: 0.05    # fraction of the documents that no stage trains on
+      held_out: 0.01    # fraction of the documents that no stage trains on
       repeat_scarce: true   # repeats a family's documents as often as the mixture needs
-  pretrain_256:         # trains all weights, on small images, which are cheap
-    level: small
-    steps: 4
-    packs_per_step: 2
-    workers: 1
-    threads: 2
-    learning_rate: 2e-5
-    warmup_steps: 2
-    packing: *packing
-  pretrain_512:         # trains all weights on full-size images, with the other families
+  pretrain_256:         # trains all weights, as the paper does at 256 pixels
     level: demo
-    steps: 4
-    packs_per_step: 2
-    workers: 2            # started by Ray Train
-    mixture:              # each family's fraction of the tokens
-      t2i: 0.4
-      understanding: 0.1
-      edit: 0.3
-      subject: 0.05
-      video: 0.05
-      text: 0.1
-    learning_rate: 2e-5
-    warmup_steps: 2
-    scale_reweight: 0.8   # alpha in the paper's eq. 2: gives more weight to the coarse scales, which decide the layout
+    steps: 560
+    packs_per_step: 2   # in total, over all workers
+    workers: 2          # started by Ray Train
+    optimizer: sharded_muon   # under DeepSpeed
+    mixture: &mixture   # each family's fraction of the tokens
+      {t2i: 0.13, understanding: 0.05, edit: 0.33, subject: 0.21, video: 0.28}
+    learning_rate: 1.5e-2
+    new_learning_rate: 5e-3   # of the weights for images
+    warmup_steps: 10
+    decay: 0.7
+    final_learning_rate: 0.3
+    weight_decay: 0.1
+    caption_dropout: 0  # the evaluation uses no classifier-free guidance
+    scale_reweight: 0.5 # alpha in the paper's eq. 2: gives more weight to the coarse scales, which decide the layout
+    checkpoint_every: 280   # a killed run continues from the last checkpoint
     packing: *packing
-  continued:            # trains on the images with the best aesthetic scores
+  continued: &late      # trains on the half of the images with the best aesthetic scores
     level: demo
-    steps: 4
-    packs_per_step: 2
-    workers: 1
-    threads: 2
+    steps: 50
+    workers: 1          # trains in the run's own process
+    threads: 2          # affects rounding, so the recipe sets it, and not the machine
+    optimizer: muon
+    mixture: *mixture
     select:
-      t2i: {min_aesthetic: 5}
-    learning_rate: 2e-5
-    warmup_steps: 0
-    scale_reweight: 0.8
+      t2i: {best: 0.5}
+    learning_rate: 4.5e-3
+    new_learning_rate: 1.5e-3
+    warmup_steps: 5
+    decay: 0
+    weight_decay: 0.1
+    caption_dropout: 0
+    scale_reweight: 0.5
     packing: *packing
   sft:                  # fine-tuning on dialogues; only the answers count in the loss
-    level: demo
-    steps: 200
-    packs_per_step: 2
-    workers: 1
-    threads: 2
-    mixture:
-      edit: 0.7         # two thirds of the edits change the lighting
-      t2i: 0.05
-      understanding: 0.04
-      subject: 0.09
-      video: 0.03
-      text: 0.02
-      thinking: 0.07    # riddles, solved before the image is generated
+    <<: *late
+    select: {}
+    steps: 170
     dialogue: true
-    keep_every: 200     # keeps a checkpoint at this interval; the evaluation also samples from each
-    learning_rate: 1.3e-4
-    embedding_learning_rate: 3e-3   # high, because the model has never seen the words of the new skill
-    warmup_steps: 5
-    decay: 0.7
-    caption_dropout: 0
-    scale_reweight: 1.2
-    packing: *packing
+    decay: 1
+    final_learning_rate: 0.02
 
 # Reinforcement learning (GRPO): the model generates several images per prompt, and learns from the best ones.
 reinforcement:
   level: demo
-  steps: 3
-  prompts: {edits: 200, tasks: [lighting]}   # GRPO learns only from prompts on which the model still errs
+  steps: 20
+  prompts: {captions: 200}
   prompts_per_step: 4
   threads: 2
-  scales: 4             # trains an adapter for only the first four scales, which decide the layout
+  scales: 3             # trains an adapter for only the coarse scales, which decide the layout
   learning_rate: 3e-4
   sampling: {guidance: 1, temperature: 0.8, final_temperature: 0.1}
   rewards:
     claims: {kind: scenes}   # the reward is the fraction of the prompt's claims that the pixels confirm
 
-# Fixed prompts, sampled after a stage. With `scenes`, each image is scored against its prompt.
+# Fixed prompts, which the listed stages sample at every checkpoint and at their end.
 evaluation:
-  stages: [sft, rl]
-  prompts: scenes
-  samples_per_prompt: 1
+  stages: [pretrain_256, sft]
+  prompts:
+    - a red circle on a white background
+    - a yellow star on a black background
+    - a blue square on a gray background
+    - a green triangle on a white background
   sampling:
-    guidance: 1.3           # weight of the prompt; 1 means no guidance
-    temperature: 0.3        # for the coarsest scale, which decides the layout
-    final_temperature: 0.1  # for the finest scale, which adds the details
-    text_temperature: 0.3   # low, because descriptions and reasoning must be correct, not varied
+    guidance: 1             # weight of the prompt; 1 means no guidance
+    temperature: 0.1        # low, because the results must be correct, not varied
+    text_temperature: 0
 
-tokenizer_evaluation:
-  pictures: 32
-
-# Benchmarks, run after the same stages as the evaluation. For GenEval, DPG, WISE and the others, see docs/reference/benchmarks.md.
-benchmarks:
-  scenes: {kind: scenes, limit: 2, samples: 1}   # GenEval's protocol on scenes; 2 prompts of each kind
-
-# The accuracy on every task, with the shipped model and with the trained one. No stage has seen these tests.
+# The accuracy on every task, before and after all training. No source has these tests.
 task_evaluation:
-  examples: 32
-  edits: [lighting, recolour, add, remove, move]
+  examples: 120
 
-# The run ends with one image: a record of each family, the trained model's result for it, and those accuracies.
-overview: true
+# A setting in one of these sections leaves out its rule, which adds the training: `--set stages.alignment.steps=20`.
+fit:
+  rules:
+    no_alignment:       # it protects a pretrained language model, and this model has none
+      assumes: [stages.alignment]
+      values: {stages.alignment: null}
+    no_continued:       # one drawn shape is no more aesthetic than another
+      assumes: [stages.continued]
+      values: {stages.continued: null, curation.t2i.embedding: null}
+    no_grpo:            # it gains nothing on the tests
+      assumes: [reinforcement]
+      values: {reinforcement: null}

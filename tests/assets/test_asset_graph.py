@@ -1,4 +1,4 @@
-"""The graph of the demo recipe: assets, what they are made from, groups, partitions and checks."""
+"""The graph of a recipe with all families: assets, what they are made from, groups, partitions and checks."""
 
 from __future__ import annotations
 
@@ -7,6 +7,7 @@ from pathlib import Path
 
 import dagster as dg
 import pytest
+from tests.shipped_recipes import ALL_FAMILIES
 
 from nextscale.assets.execution.build import build_assets
 from nextscale.assets.graph import job_assets
@@ -18,9 +19,9 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.tokenize.semantic.settings import SemanticEncoder
 from nextscale.jobs.train.settings import TrainSettings
 from nextscale.pipelines.definitions import build_definitions
-from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
+from nextscale.pipelines.project import load_recipe
 
-SNAPSHOT = Path(__file__).with_name("demo_graph.json")
+SNAPSHOT = Path(__file__).with_name("all_families_graph.json")
 
 
 def describe_graph(project: Project) -> dict[str, dict[str, object]]:
@@ -50,10 +51,10 @@ def _partitions(definition: dg.PartitionsDefinition | None) -> object:
 
 @pytest.fixture
 def project(tmp_path: Path) -> Project:
-    return Project(load_recipe(DEMO_RECIPE), str(tmp_path))
+    return Project(load_recipe(ALL_FAMILIES), str(tmp_path))
 
 
-def test_the_demo_graph_is_the_one_on_record(project: Project) -> None:
+def test_the_graph_is_the_one_on_record(project: Project) -> None:
     """After a wanted change: replace the record with what the failure shows."""
     assert describe_graph(project) == json.loads(SNAPSHOT.read_text())
 
@@ -72,15 +73,15 @@ def test_every_job_asset_has_a_blocking_check(project: Project) -> None:
 
 def test_a_tokenizer_can_train_on_several_levels() -> None:
     both = ["levels.larger={schedule: [1, 2, 4, 8, 16], cell: 8}", "tokenizer.level=[demo, larger]"]
-    recipe = load_recipe(DEMO_RECIPE, both)
+    recipe = load_recipe(ALL_FAMILIES, both)
     settings = {asset.key: asset.settings(recipe, None) for asset in tokenizer.assets(recipe)}
     levels = {name: recipe.levels[name] for name in ("demo", "larger")}
     assert settings["tokenizer/joint"].levels == list(levels.values())
     assert settings["evaluation/tokenizer"].levels == levels
     with pytest.raises(UserError, match="not a multiple of 4"):
-        load_recipe(DEMO_RECIPE, [*both, "tokenizer.batch_size=2"])
+        load_recipe(ALL_FAMILIES, [*both, "tokenizer.batch_size=2"])
     with pytest.raises(UserError, match="names level 'smaller'"):
-        load_recipe(DEMO_RECIPE, [*both, "tokenizer.level=[demo, smaller]"])
+        load_recipe(ALL_FAMILIES, [*both, "tokenizer.level=[demo, smaller]"])
 
 
 def test_inputs_come_first(project: Project) -> None:
@@ -154,9 +155,9 @@ def test_a_family_is_extracted_at_the_levels_that_mix_it(project: Project) -> No
 
 def test_a_mixture_of_what_there_is_not_is_refused() -> None:
     with pytest.raises(UserError, match=r"stages\.alignment mixes video, but the sources provide"):
-        load_recipe(DEMO_RECIPE, ["sources.video=null", "stages.alignment.mixture={t2i: 1, video: 1}"])
+        load_recipe(ALL_FAMILIES, ["sources.video=null", "stages.alignment.mixture={t2i: 1, video: 1}"])
     with pytest.raises(UserError, match="nothing has a weight above 0"):
-        load_recipe(DEMO_RECIPE, ["stages.alignment.mixture={t2i: 0}"])
+        load_recipe(ALL_FAMILIES, ["stages.alignment.mixture={t2i: 0}"])
 
 
 STAGE = "stages.pretrain_256"
@@ -175,14 +176,14 @@ STAGE = "stages.pretrain_256"
 )
 def test_portions_that_no_document_can_belong_to_are_refused(mixture: str, select: str, problem: str) -> None:
     with pytest.raises(UserError, match=problem):
-        load_recipe(DEMO_RECIPE, [f"{STAGE}.mixture={mixture}", f"{STAGE}.select={select}"])
+        load_recipe(ALL_FAMILIES, [f"{STAGE}.mixture={mixture}", f"{STAGE}.select={select}"])
 
 
 def test_a_part_that_is_not_in_the_mix_is_refused() -> None:
     mix = "sources.t2i={kind: mix, parts: {mine: {kind: scenes, count: 9, size: 64, shard_records: 9}}}"
-    load_recipe(DEMO_RECIPE, [mix, f"{STAGE}.select={{t2i: {{sources: [mine/cats]}}}}"])
+    load_recipe(ALL_FAMILIES, [mix, f"{STAGE}.select={{t2i: {{sources: [mine/cats]}}}}"])
     with pytest.raises(UserError, match="sources names 'yours'; parts are mine"):
-        load_recipe(DEMO_RECIPE, [mix, f"{STAGE}.select={{t2i: {{sources: [yours]}}}}"])
+        load_recipe(ALL_FAMILIES, [mix, f"{STAGE}.select={{t2i: {{sources: [yours]}}}}"])
 
 
 def test_documents_made_from_pictures_are_selected_by_the_parts_of_these() -> None:
@@ -192,17 +193,17 @@ def test_documents_made_from_pictures_are_selected_by_the_parts_of_these() -> No
         f"{STAGE}.mixture={{understanding: 1, edit: 1}}",
     ]
     known = "{understanding: {sources: [mine]}, edit: {sources: [mine, others/a]}}"
-    load_recipe(DEMO_RECIPE, [*changes, f"{STAGE}.select={known}"])
+    load_recipe(ALL_FAMILIES, [*changes, f"{STAGE}.select={known}"])
     for family, parts in (("understanding", "mine"), ("edit", "mine, others")):
         with pytest.raises(UserError, match=f"sources names 'yours'; parts are {parts}"):
-            load_recipe(DEMO_RECIPE, [*changes, f"{STAGE}.select={{{family}: {{sources: [yours]}}}}"])
+            load_recipe(ALL_FAMILIES, [*changes, f"{STAGE}.select={{{family}: {{sources: [yours]}}}}"])
 
 
 @pytest.mark.parametrize(
     ("families", "extra"), [("[]", set()), ("[t2i, text, web]", set()), ("[edit]", {"edit/mixed"})]
 )
 def test_a_tokenizer_stage_reads_the_images_of_its_extra_families(families: str, extra: set[str]) -> None:
-    recipe = load_recipe(DEMO_RECIPE, [f"tokenizer.decoder.extra_families={families}"])
+    recipe = load_recipe(ALL_FAMILIES, [f"tokenizer.decoder.extra_families={families}"])
     inputs = {asset.key: set(asset.inputs) for asset in job_assets(recipe)}
     assert inputs["tokenizer/decoder"] == {"t2i/captioned", "tokenizer/joint", *extra}
     assert inputs["tokenizer/pixel"] == {"t2i/captioned"}
@@ -214,18 +215,18 @@ def test_a_stage_reads_each_family_at_the_levels_of_its_portions() -> None:
         f"{STAGE}.mixture={{t2i: 1, half: 1, edit: 1, text: 1}}",
         f"{STAGE}.select={{half: {{family: t2i, level: half}}}}",
     ]
-    graph = {asset.key: asset for asset in job_assets(load_recipe(DEMO_RECIPE, changes))}
+    graph = {asset.key: asset for asset in job_assets(load_recipe(ALL_FAMILIES, changes))}
     assert set(graph["tokens/t2i"].levels) >= {"demo", "half"}
     assert "half" not in graph["tokens/edit"].levels
     read = graph["packs/pretrain_256"].levels_read
-    own = load_recipe(DEMO_RECIPE).stages["pretrain_256"].level
+    own = load_recipe(ALL_FAMILIES).stages["pretrain_256"].level
     assert read == {"tokens/t2i": (own, "half"), "tokens/edit": (own,), "tokens/text": (own,)}
 
 
 def test_no_stage_holds_out_what_an_earlier_one_trains_on() -> None:
-    load_recipe(DEMO_RECIPE, ["stages.sft.packing.held_out=0.01"])
+    load_recipe(ALL_FAMILIES, ["stages.sft.packing.held_out=0.01"])
     with pytest.raises(UserError, match="sft would hold out documents that continued trains on"):
-        load_recipe(DEMO_RECIPE, ["stages.sft.packing.held_out=0.1"])
+        load_recipe(ALL_FAMILIES, ["stages.sft.packing.held_out=0.1"])
 
 
 @pytest.mark.parametrize(
@@ -245,7 +246,7 @@ def test_no_stage_holds_out_what_an_earlier_one_trains_on() -> None:
         (
             "training/sft+",
             {"training/rl", "evaluation/rl/fixed_prompts", "training/sft", "evaluation/sft/fixed_prompts"}
-            | {"evaluation/rl/overview", "evaluation/rl/tasks"}
+            | {"evaluation/rl/overview"}
             | {f"{kind}/{stage}/scenes" for kind in ("pictures", "evaluation") for stage in ("sft", "rl")},
         ),
     ],
@@ -300,17 +301,17 @@ def test_a_longer_last_training_changes_nothing_before_it(project: Project) -> N
 @pytest.mark.parametrize("start", ["pretrain_256", "pretrain_256@5", "alignmnet", "alignment@last"])
 def test_a_start_that_is_no_earlier_stage_and_no_folder_is_noticed_before_any_work(start: str) -> None:
     with pytest.raises(UserError, match=rf"'{start}' is neither an earlier stage .* are \['alignment'\]"):
-        load_recipe(overrides=[f"stages.pretrain_256.start_from={start}"])
+        load_recipe(ALL_FAMILIES, [f"stages.pretrain_256.start_from={start}"])
 
 
 @pytest.mark.parametrize("step", ["0", "1000000", "5+1000000"])
 def test_a_start_at_a_step_that_is_never_reached_is_noticed_before_any_work(step: str) -> None:
     with pytest.raises(UserError, match=r"stages\.pretrain_256\.start_from: alignment has steps 1 to \d+"):
-        load_recipe(overrides=[f"stages.pretrain_256.start_from=alignment@{step}"])
+        load_recipe(ALL_FAMILIES, [f"stages.pretrain_256.start_from=alignment@{step}"])
 
 
 def test_a_stage_keeps_what_others_start_from_and_is_not_trained_anew_for_it(project: Project) -> None:
-    changed = load_recipe(DEMO_RECIPE, ["stages.pretrain_256.start_from=alignment@5+9"])
+    changed = load_recipe(ALL_FAMILIES, ["stages.pretrain_256.start_from=alignment@5+9"])
     asset = next(a for a in job_assets(project.recipe) if a.key == "training/alignment")
     settings = asset.settings(changed, None)
     assert isinstance(settings, TrainSettings)
@@ -321,6 +322,8 @@ def test_a_stage_keeps_what_others_start_from_and_is_not_trained_anew_for_it(pro
 @pytest.mark.parametrize("start", ["alignment", "alignment@5", "alignment@5+9", "team/model"])
 def test_stages_start_from_earlier_ones_and_published_models(start: str) -> None:
     assert (
-        load_recipe(overrides=[f"stages.pretrain_256.start_from={start}"]).stages["pretrain_256"].start_from
+        load_recipe(ALL_FAMILIES, [f"stages.pretrain_256.start_from={start}"])
+        .stages["pretrain_256"]
+        .start_from
         == start
     )

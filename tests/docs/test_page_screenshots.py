@@ -24,13 +24,13 @@ def serve_home(home, folder):
 
 
 @pytest.mark.skipif("DEMO_HOME" not in os.environ, reason="needs DEMO_HOME")
-def test_overview_of_the_demo(tmp_path):
+def test_tasks_of_the_demo(tmp_path):
     statuses = nextscale.Project(home=os.environ["DEMO_HOME"]).status()
-    (folder,) = (one.folder for one in statuses if one.asset == "evaluation/rl/overview")
-    assert len(read_manifest(folder).metadata["records"]) == 7
-    image = Image.open(Output(folder).pictures()["overview"]).convert("RGB")
+    (folder,) = (one.folder for one in statuses if one.asset == "evaluation/sft/tasks")
+    assert len(read_manifest(folder).metadata["tasks"]) == 6
+    image = Image.open(Output(folder).pictures()["tasks"]).convert("RGB")
     image.quantize(method=Image.Quantize.MAXCOVERAGE, kmeans=3, dither=Image.Dither.NONE).save(
-        images_folder(tmp_path) / "demo-overview.png", optimize=True
+        images_folder(tmp_path) / "demo-tasks.png", optimize=True
     )
 
 

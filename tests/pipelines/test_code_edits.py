@@ -9,6 +9,7 @@ import pytest
 from tests.pipelines.cli.test_cli_training_life import S
 from tests.pipelines.pages.test_sweeps import home as home
 from tests.pipelines.pages.test_sweeps import trained as trained
+from tests.shipped_recipes import ALL_FAMILIES
 
 import nextscale
 from nextscale.assets.graph import job_assets
@@ -17,7 +18,6 @@ from nextscale.jobs.common.recipe import read_recipe
 from nextscale.jobs.train.trainer import StageTrainer
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.models.comparison import compare
-from nextscale.pipelines.workspace.recipes.drafting import list_shipped_files
 
 LOSS, EDIT = "model/transformer/loss.py", "\nSMOOTHING = 0.1\n"
 CHECKOUT = code_edits.ROOT
@@ -105,8 +105,10 @@ def test_an_upgrade_gives_no_warning_but_a_later_edit_does(home, edit, monkeypat
 @pytest.mark.parametrize("part", code_edits.SOURCE_FILES)
 def test_each_label_changes_the_settings_of_only_its_own_trainings(part):
     assert all(any(CHECKOUT.glob(pattern)) for pattern in code_edits.SOURCE_FILES[part])
-    demo, diffusion = str(list_shipped_files()["demo"]), "diffusion={level: demo, base: {steps: 1}}"
-    plain, labelled = (read_recipe(demo, [diffusion, *more]) for more in ([], [f"code_revisions.{part}=2"]))
+    diffusion = "diffusion={level: demo, base: {steps: 1}}"
+    plain, labelled = (
+        read_recipe(ALL_FAMILIES, [diffusion, *more]) for more in ([], [f"code_revisions.{part}=2"])
+    )
     assets = [one for one in job_assets(plain) if one.partitioning == "none"]
     changed = [
         one for one in assets if one.fingerprint(plain, None, {}) != one.fingerprint(labelled, None, {})

@@ -7,6 +7,7 @@ from pathlib import Path
 
 import dagster as dg
 import pytest
+from tests.shipped_recipes import ALL_FAMILIES
 
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.project import Project
@@ -14,7 +15,7 @@ from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.planner.grouping import grouped
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.pipelines.build_definitions import build_definitions
-from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
+from nextscale.pipelines.project import load_recipe
 
 RECIPES = {
     "demo": [],
@@ -43,7 +44,7 @@ def interrupted(jobs: dict[str, list[str]], assets: dict[str, JobAsset]) -> list
 
 @pytest.mark.parametrize("name", RECIPES)
 def test_every_asset_is_in_one_job_that_nothing_interrupts(name: str) -> None:
-    assets = graph(load_recipe(DEMO_RECIPE, RECIPES[name]))
+    assets = graph(load_recipe(ALL_FAMILIES, RECIPES[name]))
     jobs = {job: [asset.key for asset in found] for job, found in grouped(list(assets.values())).items()}
     assert sorted(key for keys in jobs.values() for key in keys) == sorted(assets)
     assert interrupted(jobs, assets) == []
@@ -54,7 +55,7 @@ def test_every_asset_is_in_one_job_that_nothing_interrupts(name: str) -> None:
 
 
 def test_a_job_over_what_waits_for_others_is_seen() -> None:
-    assets = graph(load_recipe(DEMO_RECIPE))
+    assets = graph(load_recipe(ALL_FAMILIES))
     jobs = {job: [asset.key for asset in found] for job, found in grouped(list(assets.values())).items()}
     joined = {**jobs, "curate_edit": [*jobs["curate_edit"], *jobs.pop("audit_edits")]}
     del joined["audit_edits"]
@@ -63,7 +64,7 @@ def test_a_job_over_what_waits_for_others_is_seen() -> None:
 
 def test_jobs_come_in_an_order_in_which_they_can_be_run() -> None:
     made: set[str] = set()
-    recipe = load_recipe(DEMO_RECIPE)
+    recipe = load_recipe(ALL_FAMILIES)
     raw = {f"raw/{family}" for family in recipe.sources.given()}
     for assets in grouped(job_assets(recipe)).values():
         keys = {asset.key for asset in assets}
@@ -72,7 +73,7 @@ def test_jobs_come_in_an_order_in_which_they_can_be_run() -> None:
 
 
 def test_the_executor_takes_the_configuration_of_dagsters_own(tmp_path: Path) -> None:
-    project = Project(load_recipe(DEMO_RECIPE), str(tmp_path))
+    project = Project(load_recipe(ALL_FAMILIES), str(tmp_path))
     job = build_definitions(lambda: project).resolve_job_def("curate_t2i")
     config = {"retries": {"disabled": {}}, "step_dependency_config": {"require_upstream_step_success": False}}
     assert dg.validate_run_config(job, {"execution": {"config": config}})
@@ -81,7 +82,7 @@ def test_the_executor_takes_the_configuration_of_dagsters_own(tmp_path: Path) ->
 
 
 def test_one_job_trains_a_tokenizer_whose_decoder_reads_another_family() -> None:
-    jobs = grouped(job_assets(load_recipe(DEMO_RECIPE, ["tokenizer.decoder.extra_families=[edit]"])))
+    jobs = grouped(job_assets(load_recipe(ALL_FAMILIES, ["tokenizer.decoder.extra_families=[edit]"])))
     assert {"tokenizer/pixel", "tokenizer/decoder"} <= {asset.key for asset in jobs["train_tokenizer"]}
     assert list(jobs).index("mix_edits") < list(jobs).index("train_tokenizer")
 
@@ -89,6 +90,6 @@ def test_one_job_trains_a_tokenizer_whose_decoder_reads_another_family() -> None
 def test_a_later_part_with_unknown_work_is_named_after_its_first_asset() -> None:
     assets = [
         replace(asset, key="edit/reviewed") if asset.key == "edit/audited" else asset
-        for asset in job_assets(load_recipe(DEMO_RECIPE))
+        for asset in job_assets(load_recipe(ALL_FAMILIES))
     ]
     assert "curate_edit_from_edit_reviewed" in grouped(assets)

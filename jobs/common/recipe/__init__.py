@@ -214,7 +214,10 @@ class Recipe(Section):
     images if that is a nextscale model, and texts if `replay.texts` is set; null: no replay.
     """
     stages: dict[str, Stage]
-    """The transformer's training stages by name, in order. Each starts from the previous one."""
+    """The transformer's training stages by name, in order. Each starts from the previous one.
+
+    A stage that is null is left out.
+    """
     reinforcement: Reinforcement | None = None
     """Reinforcement learning (GRPO) after the last stage; null: none."""
     evaluation: Evaluation = Evaluation()
@@ -480,6 +483,8 @@ class Recipe(Section):
         if not isinstance(values, dict):
             return handler(values)
         _FormatKey.model_validate(values)
+        if isinstance(stages := values.get("stages"), dict):
+            values = values | {"stages": {name: one for name, one in stages.items() if one is not None}}
         context = info.context or {}
         written, overridden = context.get("written", {}), context.get("overridden", ())
         values = inherit(with_one_length(values, overridden), written, context.get("home"), overridden)

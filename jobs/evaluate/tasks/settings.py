@@ -26,7 +26,7 @@ class TaskEvaluation(Section):
     examples: int = Field(default=32, ge=1, le=2000)
     """The number of test examples of each task."""
     edits: list[EditTask] = Field(default=["recolour", "add", "remove", "move"])
-    """The kinds of edit to score. Each is a task of its own."""
+    """The kinds of edit to score. Each is a task of its own. Scenes with `one_shape` score both of theirs."""
     threads: int = Field(default=2, ge=1)
     """The number of CPU threads. It affects rounding, which can change a few results."""
 
@@ -43,3 +43,5 @@ class TaskEvaluationSettings(Section):
     first: TrainSettings
     """The settings of the first stage that the model went through, which determine its initial weights."""
     training_seed: int
+    one_shape: bool = False
+    """Whether the tests show one shape, as the source `t2i` does."""

@@ -264,13 +264,18 @@ class PluginSource(Plugin):
 # Synthetic scenes ----------------------------------------------------------------------------
 
 
+ONE_SHAPE_EDITS: tuple[EditTask, ...] = ("recolour", "replace")
+"""The kinds of edit of a synthetic source with `one_shape`."""
+
+
 class _Generated(Section):
     generator: int = Field(default=2, ge=1, le=2)
     """The version of the generator. The two versions give different records under the same names."""
 
     @model_validator(mode="after")
     def _generator_has_options(self) -> Self:
-        later = [name for name in ("hold_out", "groups", "tasks", "alone") if getattr(self, name, None)]
+        options = ("hold_out", "groups", "tasks", "alone", "one_shape")
+        later = [name for name in options if getattr(self, name, None)]
         if self.generator == 1 and (later or isinstance(self, SceneVideosSource)):
             raise ValueError(f"{later[0] if later else 'scene_videos'} needs `generator: 2`")
         return self
@@ -289,6 +294,23 @@ class Drawn(_Generated):
     """The number of records per shard."""
     drop_shards: int = Field(default=64, ge=1)
     """The number of shards per drop (data partition)."""
+    one_shape: bool = False
+    """Show one large shape near the centre of every scene, which a new model learns in minutes on a CPU.
+
+    A few records are bad on purpose: blank images, other shapes in albums, and videos without motion. The
+    edits are `recolour` and `replace`.
+    """
+
+    @model_validator(mode="after")
+    def _check_one_shape(self) -> Self:
+        if not self.one_shape:
+            return self
+        for name in ("hold_out", "groups", "crowded", "alone", "only"):
+            if getattr(self, name, None):
+                raise ValueError(f"{name} does not apply to scenes of one shape. Set one_shape to false")
+        if others := [task for task in getattr(self, "tasks", None) or () if task not in ONE_SHAPE_EDITS]:
+            raise ValueError(f"scenes of one shape have no edit {others[0]}. Set one_shape to false")
+        return self
 
 
 class DrawnForTests(Drawn):

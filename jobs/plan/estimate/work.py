@@ -103,6 +103,8 @@ _PREVIEWS = 4
 """The number of images that a training generates at each checkpoint."""
 _IMAGES_OF_OTHER_TASKS = 6
 """The number of images that one example of each task but the edits takes to generate. A story has two."""
+_IMAGES_OF_ONE_SHAPE_TASKS = 15
+"""The same for all tasks of the scenes with one shape: five images each before, after and as a control."""
 _SCALE_STRIPS = 2
 """The number of images that an evaluation decodes after every scale."""
 _SCENE_TAGS, _SCENE_PROMPTS = 6, 100
@@ -534,6 +536,8 @@ class _Flow:
     def tasks(self, step: Step) -> Work:
         section = step.settings.task_evaluation
         images = 2 * section.examples * (_IMAGES_OF_OTHER_TASKS + len(set(section.edits)))
+        if step.settings.one_shape:
+            images = section.examples * _IMAGES_OF_ONE_SHAPE_TASKS
         work = self._generation_work(step, images, self._recipe.training(step.key.split("/")[1]).level)
         return replace(work, bytes=0, threads=section.threads, note="not included: the generated texts")
 

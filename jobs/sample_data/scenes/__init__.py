@@ -8,4 +8,5 @@ against the shapes that `find.py` detects.
 `source.py` offers the dataset as sources: captioned images, edits, albums with a shared subject, videos,
 texts and dialogues. `prompts.py` has the evaluation prompts, and `oracle.py` answers curation's questions
 without a model. `tasks.py` has test examples of every task, whose results `checks.py` judges.
+`one_shape.py` and `one_shape_tasks.py` do the same for the simpler scenes that the demo trains on.
 """

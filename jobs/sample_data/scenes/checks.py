@@ -24,7 +24,7 @@ Parts = Sequence[str | Image.Image]
 
 _DIRECTIONS: dict[str, Relation] = {"left": "left of", "right": "right of", "up": "above", "down": "below"}
 MOVEMENT = re.compile(
-    rf"The (?P<color>{'|'.join(COLORS)}) (?P<kind>{'|'.join(KINDS)}) "
+    rf"The (?:(?P<color>{'|'.join(COLORS)}) (?P<kind>{'|'.join(KINDS)})|shape) "
     rf"moves (?:to the )?(?P<direction>{'|'.join(_DIRECTIONS)})\."
 )
 """The sentence with which a video or a story says how one shape moves."""
@@ -99,6 +99,8 @@ def check_next_frame(frame: Image.Image, text: str, result: Parts) -> bool:
         sorted(found.regions, key=lambda region: (region.kind or "", region.color)) for found in (first, last)
     )
     looks, named = _list_looks(before), (movement["kind"], movement["color"])
+    if movement["kind"] is None and len(looks) == 1:  # "The shape" is the frame's only shape.
+        named = looks[0]
     if first.background != last.background or looks != _list_looks(after) or named not in looks:
         return False
     for look, old, new in zip(looks, before, after, strict=True):

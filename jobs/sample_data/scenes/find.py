@@ -106,8 +106,8 @@ def _find_background(pixels_HW3: Pixels, planes_3N: Array) -> tuple[str, Array]:
     """Return the name of the background that most pixels are closest to, and its actual RGB in this image."""
     palette_P3 = np.array([*BACKGROUNDS.values(), *COLORS.values()], np.float32)
     # |pixel - color|^2 is smallest where pixel . color - |color|^2 / 2 is largest, which needs only one
-    # matrix product.
-    nearness_PN = palette_P3 @ planes_3N
+    # matrix product. For one so small, the threads of BLAS would cost more than the arithmetic.
+    nearness_PN = np.einsum("pc,cn->pn", palette_P3, planes_3N)
     nearness_PN -= (palette_P3**2).sum(axis=1, keepdims=True) / 2
     nearest_N = nearness_PN.max(axis=0)
     members: dict[str, Mask] = {}

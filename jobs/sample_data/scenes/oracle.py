@@ -8,22 +8,21 @@ from __future__ import annotations
 import random
 import re
 from collections.abc import Mapping, Sequence
-from itertools import pairwise
 from typing import Any
 
 from PIL import Image
 from pydantic import ValidationError
 
 from nextscale.jobs.ingest.sources.settings import EditTask
-from nextscale.jobs.sample_data.scenes import first_generator
+from nextscale.jobs.sample_data.scenes import first_generator, one_shape
 from nextscale.jobs.sample_data.scenes.albums import AlbumTruth
-from nextscale.jobs.sample_data.scenes.captions import listed, phrase
+from nextscale.jobs.sample_data.scenes.captions import phrase
 from nextscale.jobs.sample_data.scenes.draw import MAX_SIZE, MIN_SIZE, draw, png_bytes
 from nextscale.jobs.sample_data.scenes.edits import draw_edit, edit_truth
 from nextscale.jobs.sample_data.scenes.riddles import riddle
-from nextscale.jobs.sample_data.scenes.truth import Clause, Truth, groups_of
+from nextscale.jobs.sample_data.scenes.truth import Clause, Truth
 from nextscale.jobs.sample_data.scenes.verify import verify
-from nextscale.jobs.sample_data.scenes.videos import sample_video, transition
+from nextscale.jobs.sample_data.scenes.videos import sample_video, write_story
 from nextscale.jobs.sample_data.scenes.world import Scene, sample_scene
 
 _PLACE = re.compile(r"^scenes:(-?\d+)/(\d+)#(\d+)$")
@@ -76,11 +75,9 @@ class SceneOracle:
 
         The times are in seconds.
         """
-        video = sample_video(truth["seed"], truth["index"], truth["motion"])
-        scene = video.scene(times[0])
-        shown = listed([phrase(shape.kind, count, shape.color) for shape, count in groups_of(scene)])
-        changes = (transition(video, *pair) for pair in pairwise(times))
-        return [f"a story about {shown} on a {scene.background} background", *changes]
+        if truth.get("one_shape"):
+            return write_story(one_shape.sample_video(truth["seed"], truth["index"]), times)
+        return write_story(sample_video(truth["seed"], truth["index"], truth["motion"]), times)
 
     def scene(self, source: str, side: int, image: bytes) -> Scene | None:
         """Return the scene that a record's name refers to, or None unless it renders exactly as `image`."""

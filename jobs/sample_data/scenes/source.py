@@ -77,15 +77,10 @@ def read(
     """
     # These imports are deferred, because discovery lists records without rendering any.
     from nextscale.jobs.sample_data.scenes import first_generator
-    from nextscale.jobs.sample_data.scenes.albums import make_album_sample, make_lone_sample
-    from nextscale.jobs.sample_data.scenes.captions import caption
-    from nextscale.jobs.sample_data.scenes.sample import make_sample
     from nextscale.jobs.sample_data.scenes.texts import write_text
     from nextscale.jobs.sample_data.scenes.world import sample_scene
 
-    is_first = source.generator == 1
-    scenes = first_generator.sample_scene if is_first else sample_scene
-    captions = first_generator.caption if is_first else caption
+    scenes = first_generator.sample_scene if source.generator == 1 else sample_scene
     records = shard.records or min(source.shard_records, source.count - shard.start)
     for index in range(shard.start, shard.start + records):
         place = f"{shard.files[0].uri}#{index:09d}"
@@ -98,17 +93,9 @@ def read(
         elif isinstance(source, SceneVideosSource):
             yield _draw_video(place, index, source)
         elif isinstance(source, SceneAlbumsSource):
-            album = source.seed, index, source.album_pictures, source.size
-            sample = make_lone_sample(*album) if source.alone else make_album_sample(*album, scenes, captions)
-            group = f"{_world(source)}/{index // source.album_pictures:08d}"
-            yield Record(place, sample.png, sample.caption, truth=sample.truth, group=group)
+            yield _draw_album_image(place, index, source)
         else:
-            sample = (
-                first_generator.make_sample(source.seed, index, source.size)
-                if is_first
-                else make_sample(_seed(source, index), index, source.size, source.groups or 0)
-            )
-            yield Record(place, sample.png, sample.caption, truth=sample.truth)
+            yield _draw_image(place, index, source)
 
 
 def scenes(
@@ -145,9 +132,37 @@ def wrong_shares(wrong: float) -> tuple[float, float]:
     return careless, (wrong - _CARELESS_SHARE * careless) / (1 - _CARELESS_SHARE)
 
 
+def _draw_image(place: str, index: int, source: ScenesSource) -> Record:
+    from nextscale.jobs.sample_data.scenes import first_generator, one_shape
+    from nextscale.jobs.sample_data.scenes.sample import make_sample
+
+    if source.generator == 1:
+        sample = first_generator.make_sample(source.seed, index, source.size)
+    elif source.one_shape:
+        sample = one_shape.make_sample(source.seed, index, source.size)
+    else:
+        sample = make_sample(_seed(source, index), index, source.size, source.groups or 0)
+    return Record(place, sample.png, sample.caption, truth=sample.truth)
+
+
+def _draw_album_image(place: str, index: int, source: SceneAlbumsSource) -> Record:
+    from nextscale.jobs.sample_data.scenes import first_generator, one_shape
+    from nextscale.jobs.sample_data.scenes.albums import make_album_sample, make_lone_sample
+
+    album = source.seed, index, source.album_pictures, source.size
+    if source.generator == 1:
+        sample = make_album_sample(*album, first_generator.sample_scene, first_generator.caption)
+    elif source.one_shape:
+        sample = one_shape.make_album_sample(*album)
+    else:
+        sample = make_lone_sample(*album) if source.alone else make_album_sample(*album)
+    group = f"{_world(source)}/{index // source.album_pictures:08d}"
+    return Record(place, sample.png, sample.caption, truth=sample.truth, group=group)
+
+
 def _draw_edit(place: str, index: int, source: SceneEditsSource, scenes: Scenes) -> EditRecord:
     from nextscale.jobs.curate.edit.settings import TASKS
-    from nextscale.jobs.sample_data.scenes import first_generator
+    from nextscale.jobs.sample_data.scenes import first_generator, one_shape
     from nextscale.jobs.sample_data.scenes.edits import make_edit, sample_edit
     from nextscale.jobs.sample_data.scenes.world import random_for
 
@@ -155,11 +170,12 @@ def _draw_edit(place: str, index: int, source: SceneEditsSource, scenes: Scenes)
     careless = rng.random() < _CARELESS_SHARE
     wrong = rng.random() < wrong_shares(source.wrong)[0 if careless else 1]
     seed = _seed(source, index)
-    edit = (
-        first_generator.sample_edit(seed, index)
-        if source.generator == 1
-        else sample_edit(seed, index, source.tasks, source.crowded)
-    )
+    if source.generator == 1:
+        edit = first_generator.sample_edit(seed, index)
+    elif source.one_shape:
+        edit, scenes = one_shape.sample_edit(seed, index, source.tasks), one_shape.sample_numbered_scene
+    else:
+        edit = sample_edit(seed, index, source.tasks, source.crowded)
     sample = make_edit(edit, source.size, rng, wrong, scenes)
     return EditRecord(
         place,
@@ -174,13 +190,17 @@ def _draw_edit(place: str, index: int, source: SceneEditsSource, scenes: Scenes)
 
 def _draw_video(place: str, index: int, source: SceneVideosSource) -> VideoRecord:
     from nextscale.jobs.common.media.videos import encode
+    from nextscale.jobs.sample_data.scenes import one_shape
     from nextscale.jobs.sample_data.scenes.videos import FPS, frames, sample_video
 
     seed = _seed(source, index)
-    video = sample_video(seed, index, source.only)
+    video = (
+        one_shape.sample_video(seed, index) if source.one_shape else sample_video(seed, index, source.only)
+    )
     video = replace(video, textured=video.textured and not source.only)
-    truth = canonical({"seed": seed, "index": index, "motion": video.motion, "keep": video.keep})
-    return VideoRecord(place, encode(frames(video, source.size), FPS), truth=truth)
+    truth = {"seed": seed, "index": index, "motion": video.motion, "keep": video.keep}
+    truth |= {"one_shape": True} if source.one_shape else {}
+    return VideoRecord(place, encode(frames(video, source.size), FPS), truth=canonical(truth))
 
 
 def _seed(source: ScenesSource | SceneEditsSource | SceneVideosSource, index: int) -> int:
@@ -215,6 +235,6 @@ def _world(source: AnyScenes) -> str:
     album = f"/{source.album_pictures}" if isinstance(source, SceneAlbumsSource) else ""
     held_out = "/held-out" if isinstance(source, DrawnForTests) and source.hold_out else ""
     tasks = f"/{digest(source.tasks)[:8]}" if isinstance(source, SceneEditsSource) and source.tasks else ""
-    options = source.model_dump(include={"alone", "crowded", "groups", "only"})
+    options = source.model_dump(include={"alone", "crowded", "groups", "one_shape", "only"})
     more = "".join(f"/{name}-{value}" for name, value in options.items() if value)
     return f"{source.kind}:{source.seed}/{source.size}{album}{held_out}{tasks}{more}"

@@ -53,9 +53,19 @@ class Example:
     max_text: int = 0
     """The maximum number of text tokens to generate."""
 
+    @property
+    def request(self) -> Parts:
+        """Everything that the model is given."""
+        return [*self.question, *self.answer_start]
+
+    def with_input_of(self, other: Example) -> Example:
+        """Return a control example with another example's input image, or its prompt if it has no image."""
+        has_image = bool(checks.list_images(self.request))
+        return self.with_image_of(other) if has_image else replace(self, question=other.question)
+
     def with_image_of(self, other: Example) -> Example:
         """Return a control example, which shows another example's input image but expects the same result."""
-        (image,) = checks.list_images([*other.question, *other.answer_start])
+        (image,) = checks.list_images(other.request)
         question, answer_start = (
             [part if isinstance(part, str) else image for part in parts]
             for parts in (self.question, self.answer_start)
@@ -159,6 +169,8 @@ class Task:
     family: str
     make_examples: Callable[[int, int], list[Example]]
     """The function that returns the first examples for a seed and a count."""
+    chance: float | None = None
+    """The accuracy of guessing what the input image shows, or what the prompt says if there is no image."""
 
 
 def list_tasks(edits: Sequence[EditTask]) -> list[Task]:

@@ -8,8 +8,9 @@ from __future__ import annotations
 
 import math
 import random
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, replace
+from itertools import pairwise
 
 import numpy as np
 import numpy.typing as npt
@@ -63,7 +64,7 @@ _MIN_STEP, _MIN_SPEED = 0.25, 0.05
 
 Both are fractions of the image's side.
 """
-_STEP_TIMES = (0.125, 1.625)
+STEP_TIMES = (0.125, 1.625)
 """The times in seconds at which a step begins and ends, so the shape rests in the first and last frames."""
 _GAP = 0.02
 _NOISE, _FLICKER = 12.0, 0.25
@@ -109,6 +110,8 @@ class Video:
     textured: bool
     seed: str
     """The random seed for the background texture, the noise and the camera shake."""
+    names_shapes: bool = True
+    """Whether the video's texts say what the scene shows. Otherwise they speak only of "the shape"."""
 
     @property
     def keep(self) -> bool:
@@ -187,6 +190,14 @@ def frames(video: Video, size: int, fps: float = FPS) -> Iterator[Frame]:
         yield Frame(time, _add_noise_or_flicker(np.asarray(picture), video.motion, rng))
 
 
+def write_story(video: Video, times: Sequence[float]) -> list[str]:
+    """Return a description of a video at the first time, and of each change between consecutive times."""
+    scene = video.scene(times[0])
+    shown = listed([phrase(shape.kind, count, shape.color) for shape, count in groups_of(scene)])
+    about = f"{shown} on a {scene.background} background" if video.names_shapes else "a shape"
+    return [f"a story about {about}", *(transition(video, *pair) for pair in pairwise(times))]
+
+
 def transition(video: Video, start: float, end: float) -> str:
     """Return one true sentence that describes how a video's scene changes between two times."""
     before, after = video.scene(start), video.scene(end)
@@ -201,7 +212,8 @@ def transition(video: Video, start: float, end: float) -> str:
         if dx or dy:
             way = max(RELATIONS, key=lambda relation: offsets(relation, dx, dy)[0]).removesuffix(" of")
             towards = {"above": "up", "below": "down"}.get(way, f"to the {way}")
-            moves.append(f"the {old.color} {old.kind} moves {towards}")
+            name = f"{old.color} {old.kind}" if video.names_shapes else "shape"
+            moves.append(f"the {name} moves {towards}")
     text = listed(moves)
     return f"{text[0].upper()}{text[1:]}."
 
@@ -227,7 +239,7 @@ def _add_moving_shapes(rng: random.Random, video: Video, count: int) -> Video:
 
 def _add_step(rng: random.Random, video: Video) -> Video:
     """Return the shortest video of a new random scene in which one shape moves to a neighbouring cell."""
-    cell, (begin, end) = CENTRES[1] - CENTRES[0], _STEP_TIMES
+    cell, (begin, end) = CENTRES[1] - CENTRES[0], STEP_TIMES
     while True:
         scene = sample_scene(rng.getrandbits(31), 0)
         shapes = list(scene.shapes)

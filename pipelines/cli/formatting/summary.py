@@ -10,6 +10,8 @@ from rich.markup import escape
 from nextscale.assets.graph import job_assets
 from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.infra.system.terminal_text import printable
+from nextscale.jobs.evaluate.overview.settings import OVERVIEW
+from nextscale.jobs.evaluate.tasks.settings import TASKS
 from nextscale.pipelines.api.console import (
     make_console,
     start_table,
@@ -28,7 +30,7 @@ from nextscale.pipelines.cli.formatting.summary_held_out import (
 from nextscale.pipelines.cli.formatting.summary_model import TrainingSummary, last_trained, tokenizer_lines
 from nextscale.pipelines.cli.formatting.summary_rewards import reward_lines
 from nextscale.pipelines.workspace.recipes.fit_finetune import has_placeholder
-from nextscale.pipelines.workspace.recipes.optional_grpo import find_grpo_setting
+from nextscale.pipelines.workspace.recipes.optional_trainings import find_optional_trainings
 
 if TYPE_CHECKING:
     from nextscale.assets.job_asset import JobAsset
@@ -147,13 +149,15 @@ def _list_images(trained: TrainingSummary, with_figures: bool, verbose: bool) ->
 
     A summary `with_figures` has already named each family's sheet.
     """
-    overview, samples = trained.find_overview(), trained.samples()
+    overview, tasks, samples = trained.find_image(OVERVIEW), trained.find_image(TASKS), trained.samples()
+    if tasks:
+        yield f"the first tests: {shorten_path(tasks)}"
     if overview:
         yield "a curated record and the model's result, for each kind of data:"
         yield f"  {shorten_path(overview)}"
-    if samples and (verbose or not overview):
+    if samples and (verbose or not (overview or tasks)):
         yield f"samples: {shorten_path(samples)}"
-    if not (overview or samples or with_figures) and (sheet := trained.find_sheet()):
+    if not (overview or tasks or samples or with_figures) and (sheet := trained.find_sheet()):
         yield f"examples: {shorten_path(sheet)}"
 
 
@@ -204,7 +208,8 @@ def _next_steps(
         if trained.samples() or not tasks:
             yield "generate", ["generate", trained.prompt(), *stage]
         yield from tasks
-        yield from _suggest_grpo(made)
+        optional = find_optional_trainings(made.home)
+        yield from ((f"add {name}", ["run", "--set", setting]) for name, setting in optional.items())
     elif any(one.asset == "t2i/captioned" for one in made.outputs) and not has_placeholder(made.recipe):
         yield "export data", ["export-dataset", "-o", "dataset"]
     yield "web UI", ["up"]
@@ -214,9 +219,3 @@ def _next_steps(
     # Only unpartitioned assets count: a partitioned asset with an empty source never has an output.
     if any(assets[key].partitioning == "none" for key in left):
         yield "run the rest", ["run"]
-
-
-def _suggest_grpo(made: RunResult) -> Iterator[tuple[str, list[str]]]:
-    """Yield the command that adds GRPO, if the recipe has settings for GRPO that its fit has switched off."""
-    if made.recipe.reinforcement is None and (setting := find_grpo_setting(made.home)):
-        yield "add GRPO", ["run", "--set", setting]

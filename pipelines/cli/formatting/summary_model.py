@@ -9,7 +9,6 @@ from typing import TYPE_CHECKING, Any
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.manifest import Output, read_manifest, read_table
 from nextscale.jobs.common.training.reporting.run_files import name_of
-from nextscale.jobs.evaluate.overview.settings import OVERVIEW
 from nextscale.jobs.evaluate.tasks.settings import TASKS
 from nextscale.pipelines.api.first_samples import sample_grid_of
 from nextscale.pipelines.api.result_lines import describe_training, format_count
@@ -31,6 +30,7 @@ _MAIN_METRICS = {
     "cosine": "higher matches the prompt better",
     "copy": "the share that repeats a training image",
 }
+_TASK_COLUMNS = {"chance": "chance", "before": "before", "after": "after", "control": "with a wrong input"}
 _SHOWN_SCORES = 3
 _LONGEST_PROMPT = 100
 _ANY_PROMPT = "describe an image here"
@@ -59,19 +59,23 @@ class TrainingSummary:
         return f"training: {describe_training(self.folder, metadata)}{caution}"
 
     def describe_tasks(self) -> list[str]:
-        """Return the lines on each task's accuracy, or none if the tasks were not scored."""
+        """Return a table of each task's accuracy as lines, or none if the tasks were not scored."""
         result = None if TASKS in self.recipe.benchmarks else self.evaluations.get(TASKS)
         scores = read_manifest(result.folder).metadata[TASKS] if result else []
-        families: dict[str, list[str]] = {}
+        if not scores:
+            return []
+        columns = {key: title for key, title in _TASK_COLUMNS.items() if key in scores[0]}
+        heading = f"accuracy on {scores[0]['examples']:,} new tests"
+        lines = ["  ".join([heading, *columns.values()])]
         for one in scores:
-            families.setdefault(one["family"], []).append(
-                f"{one['task']} {one['before']:.0%} to {one['after']:.0%}"
+            cells = (f"{one[key]:>{len(title)}.0%}" for key, title in columns.items())
+            lines.append("  ".join(["", one["task"].ljust(len(heading) - 2), *cells]))
+        start = self.recipe.model.pretrained or next(iter(self.recipe.stages.values())).start_from
+        if not start and (tokenizer := self.recipe.tokenizer.pretrained):
+            lines.append(
+                f"the transformer began with random weights; the image tokenizer is that of {tokenizer}"
             )
-        lines = [f"  {family}: {', '.join(tasks)}" for family, tasks in families.items()]
-        return lines and [
-            f"accuracy before and after training, on {scores[0]['examples']:,} tests each:",
-            *lines,
-        ]
+        return lines
 
     def describe_families(self, verbose: bool) -> list[str]:
         """Return the lines on each family's held-out loss, or none if the families were not evaluated."""
@@ -98,10 +102,10 @@ class TrainingSummary:
         fixed = self.evaluations.get(_FIXED)
         return sample_grid_of(fixed.folder) if fixed else None
 
-    def find_overview(self) -> str | None:
-        """Return the URI of the image with a record and a result of each family, or None."""
-        result = self.evaluations.get(OVERVIEW)
-        return Output(result.folder).pictures().get(OVERVIEW) if result else None
+    def find_image(self, kind: str) -> str | None:
+        """Return the URI of the image of the evaluation `overview` or `tasks`, or None."""
+        result = self.evaluations.get(kind)
+        return Output(result.folder).pictures().get(kind) if result else None
 
     def find_sheet(self) -> str | None:
         """Return the URI of one family's sheet of held-out examples, or None."""

@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=../recipe.schema.json
-# The training of the shipped model `scenes-v2`, from which the demo starts. It continues `scenes` on every
-# family of the demo, with the dual-codebook tokenizer of `builtin`.
+# The training of the shipped model `scenes-v2`. It continues `scenes` on every
+# family of data, with the dual-codebook tokenizer of `builtin`.
 #
 #     nextscale run --recipe scenes-v2 --home ./scenes-v2      # you can stop it at any time; it resumes exactly
 #     nextscale export --home ./scenes-v2 -o my-model
@@ -13,7 +13,7 @@ seed: 0
 
 sources:
   t2i: {kind: scenes, count: 12000, hold_out: true, seed: 70, groups: 0.15}
-  edit:                 # only four kinds of edit, so that the demo has another kind to teach
+  edit:                 # only four kinds of edit
     kind: scene_edits
     count: 18000
     hold_out: true

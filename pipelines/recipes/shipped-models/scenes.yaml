@@ -1,5 +1,5 @@
 # yaml-language-server: $schema=../recipe.schema.json
-# The first training of the shipped model `builtin`. It uses the demo's synthetic scenes, but trains for hours
+# The first training of the shipped model `builtin`. It uses synthetic scenes, and trains for hours
 # instead of minutes.
 #
 #     nextscale run --recipe scenes --home ./scenes        # you can stop it at any time; it resumes exactly

@@ -15,7 +15,7 @@ from nextscale.assets.home.history.recipes import recipe_id
 from nextscale.infra.errors import UserError
 from nextscale.infra.hardware.precision import advise_fp32, cpu_has_bf16
 from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.fit_section import RecipeNeeds
+from nextscale.jobs.common.recipe.fit_section import FitConditions, RecipeNeeds
 from nextscale.pipelines.workspace.home import Workspace, resume
 from nextscale.pipelines.workspace.recipes.anchoring import anchor_recipe
 from nextscale.pipelines.workspace.recipes.drafting import finish_draft, start_draft
@@ -135,7 +135,10 @@ def describe_fit(draft: Draft, recipe: Recipe) -> str:
     if fit.parts and (key := draft.find_changed(section.assumes)):
         return f"fit: off, since you set {key}, from which its values are derived"
     if not section.pixels:
-        return f"fit: {fit.reason}. To change it: --fit auto or off{_describe_growth(draft, fit)}"
+        # Rules without conditions are a part of the recipe, and say nothing about the machine or the data.
+        is_fixed = fit.parts and all(one.when == FitConditions() for one in section.rules.values())
+        note = f"fit: {fit.reason}. To change it: --fit auto or off{_describe_growth(draft, fit)}"
+        return "" if is_fixed else note
     sides = {math.isqrt(level.pixels) for level in recipe.levels.values()}
     is_kept = fit.pixels is None or _has_size(sides, fit.pixels)
     size = f"{fit.pixels} pixels" if fit.pixels else "off"

@@ -8,10 +8,11 @@ from PIL import Image
 
 from nextscale.assets.checks.missing_captions import require_captions
 from nextscale.infra.errors import UserError
+from nextscale.jobs.common.recipe.includes import SHIPPED
 from nextscale.jobs.ingest.sources.discover import discover
-from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
+from nextscale.pipelines.project import load_recipe
 
-FOLDER = DEMO_RECIPE.replace("demo.yaml", "folder.yaml")
+FOLDER = str(SHIPPED / "folder.yaml")
 SERVER = "vlm={kind: openai, model: m, base_url: 'http://127.0.0.1:1/v1'}"
 
 

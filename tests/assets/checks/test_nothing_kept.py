@@ -4,11 +4,12 @@ import re
 
 import pytest
 from stage_outputs import folder_recipe, output_of, verdict_of
+from tests.shipped_recipes import ALL_FAMILIES
 
 from nextscale.assets.checks.advice import _HINTS
 from nextscale.assets.graph import job_assets
 from nextscale.infra.families import FAMILIES, SOURCE_SPECS, import_family_module
-from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
+from nextscale.pipelines.project import load_recipe
 
 SOURCES = [
     "sources.video={uri: my videos}",
@@ -141,7 +142,7 @@ def test_every_hint_names_settings_that_exist(tmp_path, family, name, hint):
 
 
 def test_every_curation_stage_has_both_checks():
-    stages = [one for one in job_assets(load_recipe(DEMO_RECIPE)) if one.group.startswith("curation_")]
+    stages = [one for one in job_assets(load_recipe(ALL_FAMILIES)) if one.group.startswith("curation_")]
     without = [
         one.key for one in stages if not {"keeps_records", "not_empty"} <= {c.name for c in one.checks}
     ]

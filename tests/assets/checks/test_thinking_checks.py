@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 from support import commit
+from tests.shipped_recipes import ALL_FAMILIES
 
 from nextscale.assets.checks import Published
 from nextscale.assets.curate.thinking import ORDER
@@ -15,7 +16,7 @@ from nextscale.infra.outputs.document import Document, Segment, TextSegment
 from nextscale.infra.outputs.manifest import Output, read_manifest
 from nextscale.jobs.common.formats.curated_tars import tar_bytes
 from nextscale.jobs.curate.documents import drawing_document
-from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
+from nextscale.pipelines.project import load_recipe
 
 GIVEN, THOUGHT = TextSegment(text="a riddle", loss=False), TextSegment(text="its solution")
 PICTURE = {"format": "png", "width": 9, "height": 9, "sha256": "0" * 64}
@@ -44,7 +45,7 @@ UNMIXED = "stages.sft.mixture={t2i: 1}"
 
 
 def keys(*overrides: str) -> set[str]:
-    recipe = load_recipe(DEMO_RECIPE, list(overrides))
+    recipe = load_recipe(ALL_FAMILIES, list(overrides))
     return {asset.key for asset in job_assets(recipe) if "thinking" in (asset.key + "".join(asset.inputs))}
 
 
@@ -60,12 +61,12 @@ def test_documents_come_from_pictures_a_source_or_both() -> None:
 def test_stages_may_mix_them_if_there_are_any() -> None:
     assert "tokens/thinking" in keys()
     with pytest.raises(UserError, match="sft mixes thinking, but the sources provide"):
-        load_recipe(DEMO_RECIPE, ["curation.thinking.share=0"])
+        load_recipe(ALL_FAMILIES, ["curation.thinking.share=0"])
 
 
 def test_limits_for_pictures_do_not_ask_about_curated_ones_again() -> None:
     def name(*overrides: str) -> str:
-        recipe = load_recipe(DEMO_RECIPE, [UNMIXED, *overrides])
+        recipe = load_recipe(ALL_FAMILIES, [UNMIXED, *overrides])
         (asset,) = (asset for asset in job_assets(recipe) if asset.key == "thinking/written")
         return asset.fingerprint(recipe, None, {})
 

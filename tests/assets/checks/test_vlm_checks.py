@@ -5,12 +5,14 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from tests.shipped_recipes import ALL_FAMILIES
 
 from nextscale.assets.checks import ANSWERED, Published, Verdict
 from nextscale.assets.graph import job_assets
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.recipe.includes import SHIPPED
 from nextscale.jobs.common.vlm.answers import Caption
 from nextscale.jobs.common.vlm.open import SourceVlm
 from nextscale.jobs.common.vlm.question import Question
@@ -19,7 +21,7 @@ from nextscale.jobs.common.vlm.transcript import Transcript
 from nextscale.jobs.curate.pictures.settings import Captions
 from nextscale.jobs.curate.t2i.settings import CaptionSettings
 from nextscale.jobs.ingest.sources.settings import FolderSource
-from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
+from nextscale.pipelines.project import load_recipe
 
 ASKING = ["t2i/captioned", "understanding/written", "thinking/written", "edit/judged", "subject/confirmed"]
 RECIPE = [
@@ -112,7 +114,7 @@ def test_a_small_drop_with_one_caption_for_all_fails(tmp_path, captions, passes)
 
 def test_only_stages_that_ask_a_model_are_outdated_and_only_a_local_one_takes_gpus() -> None:
     def captioned(*settings: str) -> Any:
-        return next(one for one in job_assets(load_recipe(DEMO_RECIPE, [*settings])) if one.key == ASKING[0])
+        return next(one for one in job_assets(load_recipe(ALL_FAMILIES, [*settings])) if one.key == ASKING[0])
 
     assert int(captioned(*RECIPE).version) == int(captioned().version) + 1
     assert captioned(*RECIPE).resources.gpus == 0
@@ -121,7 +123,7 @@ def test_only_stages_that_ask_a_model_are_outdated_and_only_a_local_one_takes_gp
 
 @pytest.mark.parametrize(("more", "source"), [([], "captioned"), (["curation.t2i.embedding={}"], "filtered")])
 def test_the_small_encoder_learns_from_written_captions_unless_they_wait_for_it(more, source) -> None:
-    folder = DEMO_RECIPE.replace("demo.yaml", "folder.yaml")
+    folder = str(SHIPPED / "folder.yaml")
     assets = job_assets(load_recipe(folder, ["vlm={kind: transformers, model: m}", *more]))
     keys = [asset.key for asset in assets]
     assert f"t2i/{source}" in assets[keys.index("tokenizer/semantic")].inputs
@@ -134,12 +136,12 @@ def fingerprints(recipe: Recipe) -> dict[str, str]:
 
 
 def test_every_stage_that_asks_has_the_check() -> None:
-    assets = {asset.key: asset for asset in job_assets(load_recipe(DEMO_RECIPE, RECIPE))}
+    assets = {asset.key: asset for asset in job_assets(load_recipe(ALL_FAMILIES, RECIPE))}
     assert all(ANSWERED in assets[key].checks for key in ASKING)
 
 
 def test_another_round_is_another_output_and_another_limit_is_not() -> None:
-    first = fingerprints(load_recipe(DEMO_RECIPE, RECIPE))
-    assert fingerprints(load_recipe(DEMO_RECIPE, [*RECIPE, "vlm.min_answered=0.5"])) == first
-    again = fingerprints(load_recipe(DEMO_RECIPE, [*RECIPE, "vlm.round=1"]))
+    first = fingerprints(load_recipe(ALL_FAMILIES, RECIPE))
+    assert fingerprints(load_recipe(ALL_FAMILIES, [*RECIPE, "vlm.min_answered=0.5"])) == first
+    again = fingerprints(load_recipe(ALL_FAMILIES, [*RECIPE, "vlm.round=1"]))
     assert all(again[key] != first[key] for key in ASKING)

@@ -4,13 +4,14 @@ from pathlib import Path
 
 import pytest
 import yaml
+from tests.shipped_recipes import ALL_FAMILIES
 
 from nextscale.assets.execution.model_check import check_models_of
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
 from nextscale.jobs.common.recipe import Recipe, read_recipe
 from nextscale.pipelines.project import load_recipe
-from nextscale.pipelines.workspace.recipes.drafting import SHIPPED, begin, draft
+from nextscale.pipelines.workspace.recipes.drafting import begin, draft
 
 TINY = str(Path(__file__).parents[2] / "pipelines/cli/tiny.yaml")
 OWN = "sources.t2i={uri: ./images}"
@@ -40,7 +41,7 @@ def test_every_recipe_with_real_images_gets_them(settings, keys):
 
 
 def test_the_demo_needs_no_judge_and_a_wrong_stage_is_refused():
-    assert not measured(read_recipe(str(SHIPPED / "demo.yaml")))
+    assert not measured(read_recipe(ALL_FAMILIES))
     with pytest.raises(UserError, match="metrics names stage 'sft'"):
         load_recipe(TINY, ["metrics.stages=[sft]"])
 
@@ -74,6 +75,6 @@ def test_missing_judges_are_warned_of_and_stop_nothing(tmp_path):
 
 
 def test_a_reinforcement_of_a_model_from_elsewhere_has_none():
-    demo, settings = str(SHIPPED / "demo.yaml"), ["metrics={}", "evaluation.stages=[]"]
+    demo, settings = ALL_FAMILIES, ["metrics={}", "evaluation.stages=[]"]
     assert list(measured(read_recipe(demo, settings))) == ["evaluation/rl/metrics"]
     assert not measured(read_recipe(demo, [*settings, "reinforcement.start_from=builtin/transformer"]))

@@ -5,11 +5,12 @@ from __future__ import annotations
 from typing import Any, get_args
 
 import pytest
+from tests.shipped_recipes import ALL_FAMILIES
 
 from nextscale.assets.graph import job_assets
 from nextscale.infra.job import JobSpec, load_job, spec_type
 from nextscale.jobs.ingest.sources import settings as kinds
-from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
+from nextscale.pipelines.project import load_recipe
 
 FAMILIES = {
     "t2i": kinds.OneT2I,
@@ -36,7 +37,7 @@ def build_section(kind: type[Any]) -> Any:
 @pytest.mark.parametrize(("family", "kind"), SOURCES, ids=lambda one: getattr(one, "__name__", one))
 def test_every_job_reads_the_source_of_the_recipe(family: str, kind: type[Any]) -> None:
     source = build_section(kind)
-    demo = load_recipe(DEMO_RECIPE)
+    demo = load_recipe(ALL_FAMILIES)
     recipe = demo.model_copy(update={"sources": demo.sources.model_copy(update={family: source})})
     received = 0
     for asset in job_assets(recipe):

@@ -14,6 +14,7 @@ import pytest
 import traced_home
 from hypothesis import given
 from hypothesis import strategies as st
+from tests.shipped_recipes import ALL_FAMILIES
 
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.forgotten import Forgotten, add_forgotten
@@ -30,7 +31,7 @@ from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.document import format_id
 from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.jobs.ingest.sources.settings import FolderSource
-from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
+from nextscale.pipelines.project import load_recipe
 
 Built = tuple[Project, dg.DagsterInstance, LineageOutputs]
 
@@ -85,7 +86,7 @@ def test_rows_are_those_that_pass(
 def test_a_video_is_all_its_clips(tmp_path: Path) -> None:
     names = ["a.mp4#t=0.000-2.000", "a.mp4#t=2.000-4.500", "b/a.mp4#t=0.000-2.000", "b/aa.mp4", "b/c#t=1.mp4"]
     videos = tmp_path / "videos"
-    parsed = load_recipe(DEMO_RECIPE, [f"sources.video={{uri: {videos}}}"])
+    parsed = load_recipe(ALL_FAMILIES, [f"sources.video={{uri: {videos}}}"])
     (asset,) = (asset for asset in job_assets(parsed) if asset.key == "video/scored")
     output = Output(str(tmp_path / "scored"))
     rows = [{"sample_id": number, "source": name} for number, name in enumerate(names)]

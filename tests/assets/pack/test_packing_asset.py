@@ -5,17 +5,18 @@ from __future__ import annotations
 from typing import Any
 
 import pytest
+from tests.shipped_recipes import ALL_FAMILIES
 
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.project import Project
-from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
+from nextscale.pipelines.project import load_recipe
 
 STAGE = "alignment"
 
 
 @pytest.fixture(scope="module")
 def project(tmp_path_factory: pytest.TempPathFactory) -> Project:
-    return Project(load_recipe(DEMO_RECIPE), str(tmp_path_factory.mktemp("home")))
+    return Project(load_recipe(ALL_FAMILIES), str(tmp_path_factory.mktemp("home")))
 
 
 def fingerprint(project: Project, **changes: Any) -> str:

@@ -8,6 +8,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 from PIL import Image, ImageOps
+from tests.shipped_recipes import ALL_FAMILIES
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
@@ -26,7 +27,6 @@ from nextscale.jobs.benchmarks.settings import Benchmark, LmmsEval
 from nextscale.jobs.common.recipe import read_recipe
 from nextscale.jobs.curate.pictures.looks import Looks
 from nextscale.jobs.curate.scores.builtin_settings import Overlap
-from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 
 LONG = "An old lighthouse stands on a cliff while three gulls circle above the grey sea below"
 PROMPTS = PromptIndex(["a photo of a dog", LONG, "Yes", "一只橘色的猫坐在窗台上看雨", "", "..."], 8)
@@ -152,7 +152,7 @@ def test_a_name_means_one_dataset_in_all_families():
         return f"curation.{family}.scores.seen={{target: 'builtin:benchmarks', options: {options}}}"
 
     def recipe(other):
-        return read_recipe(str(SHIPPED / "demo.yaml"), [score("t2i", "a/a"), score("edit", other)])
+        return read_recipe(ALL_FAMILIES, [score("t2i", "a/a"), score("edit", other)])
 
     assert "seen" in recipe("a/a").curation.edit.scores
     with pytest.raises(UserError, match="another dataset 'mine'"):

@@ -4,6 +4,7 @@ from pathlib import Path
 
 import pyarrow.parquet as pq
 import pytest
+from tests.shipped_recipes import ALL_FAMILIES
 
 from nextscale.assets.evaluate import benchmarks
 from nextscale.infra.errors import UserError
@@ -11,7 +12,7 @@ from nextscale.infra.job import JobSpec, Resources, load_job, spec_type
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.benchmarks.summary import read_summary, tabulate
 from nextscale.jobs.common.models.resolve import find_exported
-from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
+from nextscale.pipelines.project import load_recipe
 
 pytestmark = pytest.mark.usefixtures("ray_session")
 
@@ -50,7 +51,7 @@ def make(folder, monkeypatch, tmp_path):
     builtin = find_exported("builtin")
 
     def run(line, last="evaluation"):
-        recipe = load_recipe(DEMO_RECIPE, [f"benchmarks.mine={{samples: 2, stages: [sft], {line}}}"])
+        recipe = load_recipe(ALL_FAMILIES, [f"benchmarks.mine={{samples: 2, stages: [sft], {line}}}"])
         made = {"training/sft": f"{builtin}/transformer", "tokenizer/decoder": f"{builtin}/decoder"}
         manifest = None
         for asset in (*benchmarks.prompt_assets(recipe), *benchmarks.assets(recipe, "sft")):

@@ -8,6 +8,7 @@ import pytest
 from PIL import Image
 from tests.clocks import REPORT_HANG, skip_time_when_plugins_hang
 from tests.jobs.reinforce.reward_server import Listener
+from tests.shipped_recipes import ALL_FAMILIES
 
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.history.judges import describe_judges
@@ -17,7 +18,7 @@ from nextscale.jobs.common.vlm.settings import SourceText
 from nextscale.jobs.reinforce.prompts import Prompt
 from nextscale.jobs.reinforce.rewards import open_judge, score, try_judge
 from nextscale.jobs.reinforce.settings import PluginReward, ServedReward
-from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
+from nextscale.pipelines.project import load_recipe
 
 MINE = f"""\
 import os, time
@@ -58,7 +59,7 @@ def weights(folder):
 
 def recipe(*rewards):
     """The demo with a reward `mine`, and what its training's fingerprint is made of."""
-    found = load_recipe(DEMO_RECIPE, [f"reinforcement.rewards.mine={one}" for one in rewards])
+    found = load_recipe(ALL_FAMILIES, [f"reinforcement.rewards.mine={one}" for one in rewards])
     asset = next(one for one in job_assets(found) if one.key == "training/rl")
     return found, asset.compared_settings(found, None)
 
@@ -199,4 +200,4 @@ def test_a_reward_that_stops_answering_ends_the_training_with_its_line(reinforce
 )
 def test_errors_name_the_keys_as_they_were_written(setting, words):
     with pytest.raises(UserError, match=words):
-        load_recipe(DEMO_RECIPE, [f"reinforcement.rewards.{setting}"])
+        load_recipe(ALL_FAMILIES, [f"reinforcement.rewards.{setting}"])

@@ -26,14 +26,18 @@ def clock(monkeypatch):
 def simulate(clock, tmp_path):
     """Pass through steps of a minute each, and return the steps with samples and the lines of the log."""
 
-    def simulate(steps, cost=1, images=1, checkpoints=(), at_checkpoints=False, has_weights=True):
+    def simulate(
+        steps, cost=1, images=1, checkpoints=(), at_checkpoints=False, has_weights=True, is_new=False
+    ):
         def sampler(_model):
             clock.now += cost
             return {str(number): b"png" for number in range(images)}
 
         lines = []
         with alone(lambda *_: None, lines.append) as world:
-            samples = TrainingSamples(sampler, world, str(tmp_path), steps, at_checkpoints, has_weights)
+            samples = TrainingSamples(
+                sampler, world, str(tmp_path), steps, at_checkpoints, has_weights, is_new
+            )
             for step in range(1, steps + 1):
                 clock.now += 60
                 samples.after_step(step, torch.nn.Identity(), step in checkpoints)
@@ -50,6 +54,8 @@ def simulate(clock, tmp_path):
         ({"steps": 5}, [3]),
         ({"steps": 4, "checkpoints": [2, 4]}, []),
         ({"steps": 4, "checkpoints": [2, 4], "at_checkpoints": True}, [2, 4]),
+        ({"steps": 4, "checkpoints": [4], "at_checkpoints": True, "is_new": True}, [1, 4]),
+        ({"steps": 4, "checkpoints": [4], "is_new": True}, []),
         ({"steps": 125, "images": 0}, []),
     ],
 )

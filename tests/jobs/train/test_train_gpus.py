@@ -9,6 +9,7 @@ import pyarrow.parquet as pq
 import pytest
 import torch
 from tests.model.pretend_gpu import CUDA, pretend_gpu
+from tests.shipped_recipes import ALL_FAMILIES
 
 from nextscale.assets.train.training import assets
 from nextscale.jobs.common.formats.token_readers import PackReader
@@ -35,10 +36,10 @@ GPU = torch.device("cuda")
 
 
 def stage(**changes: int) -> tuple[Stage, float | None]:
-    """The demo's last stage for 8 GPUs, and the GPUs of each worker."""
+    """A stage for 8 GPUs, and the GPUs of each worker."""
     settings = {"workers": WORKERS, "packs_per_step": 4 * WORKERS} | changes
     overrides = [f"stages.{NAME}.{name}={value}" for name, value in settings.items()]
-    recipe = load_recipe(overrides=["device=cuda", *overrides])
+    recipe = load_recipe(ALL_FAMILIES, ["device=cuda", *overrides])
     (asset,) = assets(recipe, NAME)
     return recipe.stages[NAME], asset.resources.gpus
 

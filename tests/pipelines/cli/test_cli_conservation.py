@@ -5,6 +5,7 @@ from __future__ import annotations
 from pathlib import Path
 
 import pytest
+from tests.shipped_recipes import ALL_FAMILIES
 
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.locate import Place
@@ -13,9 +14,8 @@ from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.pipelines.api.conservation import broken_links
-from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 
-ASSETS = {asset.key: asset for asset in job_assets(load_yaml_model(Recipe, str(SHIPPED / "demo.yaml")))}
+ASSETS = {asset.key: asset for asset in job_assets(load_yaml_model(Recipe, ALL_FAMILIES))}
 
 
 def publish(folder: Path, asset: str, counts: Counts) -> str:

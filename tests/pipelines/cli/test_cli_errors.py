@@ -60,11 +60,11 @@ def test_a_missing_bucket_as_home(nextscale: Run, s3_root: str) -> None:
 
 
 def test_a_misspelt_key(in_process: Run, tmp_path: Path) -> None:
-    text = (SHIPPED / "demo.yaml").read_text().replace("batch_size: 8", "bach_size: 8", 1)
+    text = (SHIPPED / "demo.yaml").read_text().replace("batch_size: 64", "bach_size: 64", 1)
     (tmp_path / "mine.yaml").write_text(text)
     number = 1 + next(n for n, row in enumerate(text.splitlines()) if "bach_size" in row)
     message = line(in_process("run", "--recipe", "mine.yaml"))
-    assert message == f"mine.yaml:{number}: unknown key 'tokenizer.bach_size'. Did you mean 'batch_size'?"
+    assert message == f"mine.yaml:{number}: unknown key 'tokens.bach_size'. Did you mean 'batch_size'?"
 
 
 def test_a_missing_recipe(in_process: Run) -> None:

@@ -9,6 +9,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 from made_videos import make_video, moving
+from tests.shipped_recipes import ALL_FAMILIES
 
 from nextscale.assets.graph import families_read, job_assets
 from nextscale.assets.selection import select
@@ -18,7 +19,7 @@ from nextscale.jobs.common.recipe import Recipe
 from nextscale.pipelines.cli.main import main
 from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 
-ASSETS = job_assets(load_yaml_model(Recipe, str(SHIPPED / "demo.yaml")))
+ASSETS = job_assets(load_yaml_model(Recipe, ALL_FAMILIES))
 KEYS = [asset.key for asset in ASSETS]
 
 

@@ -3,13 +3,14 @@
 import re
 
 import pytest
+from tests.shipped_recipes import ALL_FAMILIES
 
 from nextscale.assets.graph import job_assets
 from nextscale.assets.stage_result import StageResult
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.pipelines.api.build import RunResult
 from nextscale.pipelines.cli.formatting.summary import print_summary
-from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
+from nextscale.pipelines.project import load_recipe
 from nextscale.pipelines.workspace.data.flows import find_flows
 
 
@@ -17,7 +18,7 @@ from nextscale.pipelines.workspace.data.flows import find_flows
 def summarise(tmp_path, capsys, monkeypatch):
     """Print the summary of the demo's curation, in which each flow's last stage rejects 2 and fails on 1."""
     monkeypatch.setenv("COLUMNS", "80")
-    recipe = load_recipe(DEMO_RECIPE)
+    recipe = load_recipe(ALL_FAMILIES)
 
     def summarise(verbose=False, without=""):
         outputs = []

@@ -5,6 +5,7 @@ from pathlib import Path
 
 import pytest
 from tests.jobs.support import commit
+from tests.shipped_recipes import ALL_FAMILIES
 
 from nextscale.assets.stage_result import StageResult
 from nextscale.infra.outputs.catalogue import Counts
@@ -17,9 +18,9 @@ from nextscale.pipelines.cli.formatting.summary_held_out import (
     describe_rises,
     read_watched_stages,
 )
-from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
+from nextscale.pipelines.project import load_recipe
 
-RECIPE = load_recipe(DEMO_RECIPE)
+RECIPE = load_recipe(ALL_FAMILIES)
 FIRST, SECOND = list(RECIPE.stages)[:2]
 
 

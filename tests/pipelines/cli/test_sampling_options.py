@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 import typer
 from pydantic import ValidationError
+from tests.shipped_recipes import ALL_FAMILIES
 from typer.exceptions import TyperException
 
 import nextscale
@@ -17,7 +18,7 @@ from nextscale.jobs.generate.generator import of_images
 from nextscale.jobs.generate.serve.bodies import Chat, Drawing, Editing
 from nextscale.model.transformer.generation.sampling_options import DEFAULTS, OPTIONS, TYPES, SamplingOptions
 from nextscale.pipelines.cli.main import app
-from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
+from nextscale.pipelines.project import load_recipe
 
 PROMPT = "a red circle"
 MESSAGES = [{"role": "user", "content": PROMPT}]
@@ -62,7 +63,7 @@ def interfaces(model, monkeypatch, tmp_path):
 
     def recipe(name, value):
         return of_images(
-            load_recipe(DEMO_RECIPE, [f"evaluation.sampling.{name}={value}"]).evaluation.sampling
+            load_recipe(ALL_FAMILIES, [f"evaluation.sampling.{name}={value}"]).evaluation.sampling
         )
 
     return {
@@ -153,7 +154,7 @@ def test_the_help_of_a_flag_has_its_description_and_range():
 
 
 def test_the_web_ui_has_the_declared_bounds():
-    page = (Path(DEMO_RECIPE).parents[1] / "pages/generate/templates/draw.html").read_text()
+    page = (Path(__file__).parents[3] / "pipelines" / "pages/generate/templates/draw.html").read_text()
     inputs = {
         name: rest for name, rest in re.findall(r'<input [^>]*name="(\w+)"([^>]*)', page) if name in OPTIONS
     }

@@ -5,17 +5,18 @@ import sys
 from dataclasses import replace
 
 import pytest
+from tests.shipped_recipes import ALL_FAMILIES
 
 from nextscale.assets.graph import job_assets
 from nextscale.infra.outputs.catalogue import Counts
-from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
+from nextscale.pipelines.project import load_recipe
 from nextscale.pipelines.workspace.data.dataset import find_datasets, find_final_key
 
 
 @pytest.fixture(scope="module")
 def assets():
     """The demo's assets, with a correcting stage after `edit/mixed`."""
-    found = job_assets(load_recipe(DEMO_RECIPE))
+    found = job_assets(load_recipe(ALL_FAMILIES))
     mixed = next(one for one in found if one.key == "edit/mixed")
     read = (mixed.key,)
     return [*found, replace(mixed, key="edit/corrected", corrects=mixed.key, inputs=read, records_from=read)]

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import pyarrow as pa
+from tests.shipped_recipes import ALL_FAMILIES
 
 from nextscale.assets.graph import job_assets
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.tally import Tally
 from nextscale.jobs.curate.show import count_funnel
-from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
+from nextscale.pipelines.project import load_recipe
 from nextscale.pipelines.workspace.data.flows import Flow, describe_forgotten, find_flows
 
 FLOW = Flow("t2i", "source", "images", ("a", "b", "c"))
@@ -16,7 +17,7 @@ FIRST = Counts(total=10, kept=6, rejected={"forgotten": 1, "truncated": 2}, erro
 
 
 def test_the_flows_of_the_demo_separate_units_and_generated_records() -> None:
-    flows = find_flows(job_assets(load_recipe(DEMO_RECIPE)))
+    flows = find_flows(job_assets(load_recipe(ALL_FAMILIES)))
     assert [(one.origin, one.unit, one.stages[0], one.stages[-1]) for one in flows] == [
         ("source", "images", "t2i/scored", "t2i/captioned"),
         ("generated", "images", "understanding/written", "understanding/written"),

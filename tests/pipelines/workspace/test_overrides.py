@@ -126,7 +126,7 @@ def test_a_held_out_that_the_user_set_is_never_lowered(read, tmp_path):
 @pytest.mark.parametrize(
     ("recipe", "stage", "value", "expected"),
     [
-        ("demo", "alignment", 0, [0] * 5),
+        ("demo", "alignment", 0, [0] * 3),
         ("folder", "alignment", 0, [0, 0]),
         ("folder", "alignment", 0.05, [0.05, 0.05]),
         ("folder", "pretrain_256", 0.01, [0.12, 0.01]),

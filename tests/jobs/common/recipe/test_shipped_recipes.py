@@ -23,8 +23,9 @@ WITH_AUTOENCODER = ("photos", "nextflow", *UNIFIED)
 
 def test_from_scratch_the_demo_needs_no_trained_model(tmp_path: Path) -> None:
     whole, scratch = (draft(str(tmp_path), "demo", changes).recipe for changes in ([], FROM_SCRATCH))
-    assert "scenes-v2/" in whole.model_dump_json()
-    assert "scenes-v2/" not in scratch.model_dump_json()
+    assert (whole.tokenizer.pretrained, whole.model.pretrained) == ("builtin", None)
+    assert scratch.tokenizer.pretrained is None
+    assert "start_from" not in scratch.model_dump_json(exclude_none=True)
 
 
 def test_what_ships() -> None:

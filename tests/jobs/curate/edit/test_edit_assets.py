@@ -6,6 +6,7 @@ from pathlib import Path
 
 import dagster as dg
 import pytest
+from tests.shipped_recipes import ALL_FAMILIES
 
 from nextscale.assets.curate.edit import assets
 from nextscale.assets.execution.build import asset_key
@@ -17,7 +18,7 @@ from nextscale.infra.config.settings import prepare_dagster_home
 from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.pipelines.api.conservation import broken_links
-from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
+from nextscale.pipelines.project import load_recipe
 
 EDITS = [
     "sources.edit.kind=scene_edits",
@@ -33,13 +34,13 @@ STAGES = ["edit/scored", "edit/size_matched", "edit/judged", "edit/subsets", "ed
 
 def recipe(*overrides: str) -> Recipe:
     mixtures = [f"stages.{name}.mixture={{t2i: 1}}" for name in ("pretrain_512", "sft")]
-    return load_recipe(DEMO_RECIPE, [*EDITS, *mixtures, *overrides])
+    return load_recipe(ALL_FAMILIES, [*EDITS, *mixtures, *overrides])
 
 
 def test_there_are_edits_where_the_recipe_wants_them() -> None:
     assert [asset.key for asset in assets(recipe(FOUND_ALONE))] == STAGES
     assert assets(recipe("curation.edit=null")) == []
-    only_made = load_recipe(DEMO_RECIPE, ["sources.edit=null", "curation.edit.synthetic.per_picture=1"])
+    only_made = load_recipe(ALL_FAMILIES, ["sources.edit=null", "curation.edit.synthetic.per_picture=1"])
     made, mixed = assets(only_made)
     assert made.key == "edit/synthetic"
     assert (mixed.key, mixed.inputs, mixed.records_from) == (

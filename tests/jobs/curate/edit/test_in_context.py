@@ -11,6 +11,7 @@ from PIL import Image
 from support import LEVEL, NARROW_MODEL, commit, iter_documents, publish_tokenizer, publish_transformer
 from tests.jobs.generate.batches import generated_batches, max_difference
 from tests.model.pretend_gpu import pretend_gpu
+from tests.shipped_recipes import ALL_FAMILIES
 
 from nextscale.assets.checks import Published
 from nextscale.assets.graph import job_assets
@@ -61,7 +62,7 @@ def mixed(tmp_path_factory):
 
 
 def recipe_with(*overrides):
-    return read_recipe(str(SHIPPED / "demo.yaml"), ["curation.edit.in_context={}", *overrides])
+    return read_recipe(ALL_FAMILIES, ["curation.edit.in_context={}", *overrides])
 
 
 def compose(mixed, folder, *overrides):

@@ -11,6 +11,7 @@ from typing import Any
 
 import pyarrow as pa
 import pytest
+from tests.shipped_recipes import ALL_FAMILIES
 
 from nextscale.assets.checks import CONSERVATION, Check, Published, thresholds_hold
 from nextscale.assets.curate import subject
@@ -29,7 +30,7 @@ from nextscale.jobs.curate.pictures.settings import Duplicates, Filters
 from nextscale.jobs.curate.subject.rules import RULES
 from nextscale.jobs.curate.subject.settings import CandidateSettings, GroupSettings
 from nextscale.jobs.ingest.sources.settings import OmniCorpusSource, SceneAlbumsSource
-from nextscale.pipelines.project import DEMO_RECIPE, load_recipe
+from nextscale.pipelines.project import load_recipe
 
 SIMILARITY = thresholds_hold(RULES)
 
@@ -227,7 +228,7 @@ def test_documents_show_one_picture_and_ask_for_another(tmp_path: Path, change: 
 
 
 def recipe(source: SceneAlbumsSource | OmniCorpusSource | None, *changes: str) -> Recipe:
-    plan = load_recipe(DEMO_RECIPE, list(changes))
+    plan = load_recipe(ALL_FAMILIES, list(changes))
     return plan.model_copy(update={"sources": plan.sources.model_copy(update={"subject": source})})
 
 
@@ -282,5 +283,5 @@ def test_a_large_group_needs_a_pair_for_every_image(tmp_path: Path) -> None:
 @pytest.mark.parametrize(("number", "expected"), [(2, (0.6, 3)), (3, ("auto", 5))])
 def test_format_3_pairs_by_the_encoders_threshold(number: int, expected: tuple[object, int]) -> None:
     settings = [f"format={number}", "sources.subject={kind: folder, uri: here}", "curation.subject={}"]
-    pairing = load_recipe(DEMO_RECIPE, settings).curation.subject
+    pairing = load_recipe(ALL_FAMILIES, settings).curation.subject
     assert (pairing.min_similarity, pairing.pairs_per_picture) == expected

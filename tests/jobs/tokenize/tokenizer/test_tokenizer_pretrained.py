@@ -11,6 +11,7 @@ import var_reference
 from huggingface_hub import constants
 from safetensors.torch import load_file, save_file
 from tests.jobs.support import publish_captioned
+from tests.shipped_recipes import ALL_FAMILIES
 from tokenflow_weights import SMALL_SIGLIP, random_weights
 
 from nextscale.assets.checks import Published
@@ -29,7 +30,6 @@ from nextscale.jobs.common.recipe.includes import list_shipped_files
 from nextscale.jobs.plan.preflight.model_checks import check_models
 from nextscale.jobs.tokenize.tokenizer.check import check_tokenizer
 from nextscale.jobs.tokenize.tokenizer.pretrained import config_of
-from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 
 BUILTIN = find_weights("builtin/")
 COMMIT = "c" * 40
@@ -112,7 +112,7 @@ def test_one_setting_replaces_the_trainings_of_a_shipped_recipe(name):
 
 def test_without_it_the_first_training_is_required():
     with pytest.raises(UserError, match=r"tokenizer: 'pixel' is missing\. Add it, or name a finished"):
-        read_recipe(str(SHIPPED / "demo.yaml"), ["tokenizer.pixel=null"])
+        read_recipe(ALL_FAMILIES, ["tokenizer.pixel=null"])
 
 
 def test_a_semantic_encoder_is_imported_or_trained_only_for_curation(export):
@@ -212,7 +212,7 @@ def test_what_does_not_fit_is_refused_in_one_line(changes, message):
 
 def test_a_preset_is_checked_too():
     with pytest.raises(UserError, match=r"levels\.small\.cell: 16 pixels"):
-        check_tokenizer(read_recipe(str(SHIPPED / "demo.yaml"), ["levels.small.cell=16"]))
+        check_tokenizer(read_recipe(ALL_FAMILIES, ["levels.small.cell=16"]))
 
 
 def test_a_codebook_beyond_16_bits_is_refused(tmp_path):

@@ -1,10 +1,10 @@
-"""One machine without a GPU runs no GRPO, and a single setting adds it with the values for that machine."""
+"""A fit leaves out the trainings that gain nothing, and a single setting adds each of them again."""
 
 import pytest
 
 from nextscale.assets.graph import job_assets
 from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
-from nextscale.pipelines.workspace.recipes.optional_grpo import find_grpo_setting
+from nextscale.pipelines.workspace.recipes.optional_trainings import find_optional_trainings
 
 
 @pytest.fixture
@@ -35,7 +35,7 @@ def test_a_cpu_runs_no_grpo_until_the_suggested_setting_adds_it(begin, home, nam
     assert not [key for key in keys if "rl" in key.split("/")]
     assert "siglip" not in before.model_dump_json()
 
-    setting = find_grpo_setting(home)
+    setting = find_optional_trainings(home)["GRPO"]
     assert setting == f"reinforcement.steps={steps}"
     added = draft_with_fit(home, None, [setting])
     after = added.recipe
@@ -44,7 +44,7 @@ def test_a_cpu_runs_no_grpo_until_the_suggested_setting_adds_it(begin, home, nam
     assert after.evaluation.stages == ["rl"]
     assert after.model_copy(update={"reinforcement": None, "evaluation": before.evaluation}) == before
     added.keep_recipe()
-    assert find_grpo_setting(home) is None
+    assert find_optional_trainings(home) == {}
     assert draft_with_fit(home, None, unset=["reinforcement"]).recipe == before
 
 
@@ -57,7 +57,7 @@ def test_a_setting_of_grpo_in_the_first_command_keeps_grpo(begin, setting):
 
 def test_a_gpu_runs_grpo(begin, home):
     assert begin("unified", has_gpu=True).reinforcement.steps == 36
-    assert find_grpo_setting(home) is None
+    assert find_optional_trainings(home) == {}
 
 
 @pytest.mark.parametrize(
@@ -67,4 +67,23 @@ def test_a_gpu_runs_grpo(begin, home):
 )
 def test_nothing_is_suggested_if_grpo_is_unwanted_or_cannot_run(begin, home, name, settings, family):
     assert begin(name, *settings, family=family).reinforcement is None
-    assert find_grpo_setting(home) is None
+    assert find_optional_trainings(home) == {}
+
+
+def test_the_demo_trains_from_random_weights_and_each_suggested_setting_adds_one_training(home):
+    workspace = draft_with_fit(home, "demo")
+    workspace.keep_recipe()
+    recipe = workspace.recipe
+    assert (recipe.trainings, workspace.fit_note) == (["pretrain_256", "sft"], "")
+    model, main = recipe.model, recipe.stages["pretrain_256"]
+    assert (model.pretrained, main.start_from, model.input_features) == (None, None, "residual")
+    assert not any((model.extra_inputs, model.separate_heads, model.passes))
+    added = {
+        name: draft_with_fit(home, None, [setting]).recipe.trainings
+        for name, setting in find_optional_trainings(home).items()
+    }
+    assert added == {
+        "alignment": ["alignment", "pretrain_256", "sft"],
+        "continued": ["pretrain_256", "continued", "sft"],
+        "GRPO": ["pretrain_256", "sft", "rl"],
+    }
