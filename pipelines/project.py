@@ -13,12 +13,12 @@ from nextscale.assets.home.history.recipes import CURRENT
 from nextscale.assets.home.home_file import HomeFile, read_home_file
 from nextscale.assets.home.project import Project
 from nextscale.infra.config.settings import RECIPE_VARIABLE, dagster_home, resolve_home
-from nextscale.infra.config.yaml_model import load_yaml_model
+from nextscale.infra.config.yaml_model import _read, load_yaml_model
 from nextscale.infra.files import storage
 from nextscale.infra.plugins.trust import trust
 from nextscale.jobs.common.fingerprints.baseline import KeptDefaults, list_changed_defaults
 from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.includes import SHIPPED, parse_recipe
+from nextscale.jobs.common.recipe.includes import SHIPPED, find_whole_include, parse_recipe
 from nextscale.pipelines.migrate.recipe_formats import convert_recipe
 from nextscale.pipelines.workspace.home import Workspace, open_home, resume
 
@@ -61,14 +61,15 @@ def _is_stored(path: str) -> bool:
 
 def project_from_environment() -> Project:
     """Load the project whose home and recipe are named by NEXTSCALE_HOME and NEXTSCALE_RECIPE."""
-    path, recipe = os.environ.get(RECIPE_VARIABLE, ""), load_recipe()
+    path = os.environ.get(RECIPE_VARIABLE) or DEMO_RECIPE
     if _is_stored(path):
+        recipe = load_recipe()
         return Project(recipe, resolve_home(), change_stages=_change_stages, start_training=_start_training)
-    if recipe.fit is None:
+    if not find_whole_include(_read(path), path) and (recipe := load_recipe()).fit is None:
         return Project(recipe, resolve_home())
     from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 
-    workspace = draft_with_fit(None, path or DEMO_RECIPE)
+    workspace = draft_with_fit(None, path)
     return Project(workspace.recipe, workspace.home, around_step=contextmanager(partial(_store, workspace)))
 
 

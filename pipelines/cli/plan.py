@@ -21,10 +21,14 @@ from nextscale.infra.families import (
 )
 from nextscale.pipelines.cli.arguments.options import (
     FitOption,
+    FolderArgument,
+    FolderFamilyOption,
     HomeOption,
     JsonOption,
     RecipeOption,
     SetOption,
+    UnsetOption,
+    apply_folder,
 )
 from nextscale.pipelines.cli.formatting.plan_memory import hardware_for, plan_memory
 from nextscale.pipelines.workspace.disk_forecast import warn_about_space
@@ -108,6 +112,9 @@ def plan(
             "Default: 500 for a disk, and 250 per machine for a bucket.",
         ),
     ] = None,
+    unset: UnsetOption = None,
+    folder: FolderArgument = None,
+    family: FolderFamilyOption = None,
     context: typer.Context = None,  # type: ignore[assignment]  # Typer needs the plain class.
 ) -> None:
     """Estimate a recipe's records, tokens, compute, memory, storage, time and cost, without running it.
@@ -128,6 +135,7 @@ def plan(
 
     Examples:
 
+    - `nextscale plan ./data`: what `nextscale run ./data` would take
     - `nextscale plan --recipe folder --set sources.t2i.uri=./holiday`
     - `nextscale plan --recipe folder --set expected.t2i.count=1e6 --cpus 64`
     - `nextscale plan --recipe one-gpu --set sources.t2i.uri=./holiday --card RTX-4090`
@@ -141,7 +149,8 @@ def plan(
     if named and gpus == 0:
         raise UserError("cannot be combined with --gpus 0", "--card", "Leave one of them out")
     has_gpu = None if named is None and gpus is None else gpus != 0
-    workspace, guesses = _draft_workspace(home, recipe, settings or [], fit, has_gpu, gpus)
+    recipe, settings = apply_folder(folder, family, recipe, home, settings)
+    workspace, guesses = _draft_workspace(home, recipe, settings, fit, has_gpu, gpus, unset or ())
     gpus = _count_fitted_gpus(workspace) if gpus is None else gpus
     with Console(stderr=True).status("listing the sources and timing the networks"):
         from nextscale.jobs.common.fingerprints.pins import apply_pins
@@ -218,6 +227,7 @@ def _draft_workspace(
     fit: str | None,
     has_gpu: bool | None = None,
     gpus: int | None = None,
+    unset: Sequence[str] = (),
 ) -> tuple[Workspace, list[str]]:
     """Return the workspace to plan, and a list of warnings.
 
@@ -228,7 +238,9 @@ def _draft_workspace(
     from nextscale.pipelines.workspace.recipes.drafting import start_draft
     from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 
-    read = partial(draft_with_fit, home, recipe, asked=fit, has_gpu=has_gpu, gpus=gpus, explains=True)
+    read = partial(
+        draft_with_fit, home, recipe, asked=fit, has_gpu=has_gpu, gpus=gpus, unset=unset, explains=True
+    )
     workspace, warnings = read(settings), []
     if folder := _missing_example_folder(recipe, workspace.recipe):
         settings = [*settings, f"expected.t2i.count={ASSUMED_IMAGES}"]

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import sys
 from dataclasses import asdict
 from pathlib import Path
@@ -13,11 +14,14 @@ import typer
 from nextscale.infra.system.terminal_text import escape_controls, printable
 from nextscale.pipelines.cli.arguments.options import (
     FitOption,
+    FolderArgument,
+    FolderFamilyOption,
     HomeOption,
     JsonOption,
     RecipeOption,
     SetOption,
     UnsetOption,
+    apply_folder,
 )
 
 
@@ -26,6 +30,7 @@ def recipe(
         str | None,
         typer.Argument(help="Show this key or section alone, including its defaults.", metavar="[KEY]"),
     ] = None,
+    folder: FolderArgument = None,
     name: RecipeOption = None,
     settings: SetOption = None,
     unset: UnsetOption = None,
@@ -41,26 +46,32 @@ def recipe(
         ),
     ] = None,
     as_json: JsonOption = False,
+    family: FolderFamilyOption = None,
 ) -> None:
     """Show the values of a recipe that differ from the defaults, and where each came from.
 
-    A value comes from the last of these that sets it: the format's defaults, the recipe file, the base
-    model's recommendations, the fit, and your settings. The command shows what `nextscale run` would use with
-    the same options, and changes nothing in the home.
+    A value comes from the last of these that sets it: the defaults, the shipped or included recipe, its fit
+    to your machine and data, your own file, and `--set`. The command shows what `nextscale run` would use
+    with the same folder and options, and changes nothing in the home.
 
     Examples:
 
     - `nextscale recipe`: the home's recipe
+    - `nextscale recipe ./data`, or `nextscale recipe ./data stages`: what `nextscale run ./data` would use
     - `nextscale recipe stages.pretrain.readings --recipe photos`
     - `nextscale recipe model --recipe photos --set model.preset=small`
     - `nextscale recipe -o mine.yaml`
     """
     from nextscale.infra.errors import UserError
+    from nextscale.jobs.common.recipe import Recipe
     from nextscale.pipelines.workspace.recipes.recipe_report import explain_recipe, write_short_recipe
 
+    if key and ("/" in key or (os.path.isdir(key) and key.partition(".")[0] not in Recipe.model_fields)):
+        folder, key = key, folder
     if out and key:
         raise UserError("writes the whole recipe", "--out", f"Leave out {key}")
-    report = explain_recipe(home, name, settings or (), fit, unset or (), key)
+    name, all_settings = apply_folder(folder, family, name, home, settings)
+    report = explain_recipe(home, name, all_settings, fit, unset or (), key)
     if out:
         write_short_recipe(report.workspace, out)
     if as_json:

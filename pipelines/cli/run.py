@@ -11,15 +11,16 @@ from typing import TYPE_CHECKING, Annotated, Any
 import typer
 
 import nextscale
-from nextscale.infra.errors import UserError
 from nextscale.pipelines.cli.arguments.options import (
     FitOption,
+    FolderArgument,
+    FolderFamilyOption,
     HomeOption,
     JsonOption,
     RecipeOption,
     SetOption,
     UnsetOption,
-    require_family,
+    apply_folder,
 )
 from nextscale.pipelines.cli.compare import _print_comparison
 
@@ -99,22 +100,8 @@ def run(
     unset: UnsetOption = None,
     experiment: ExperimentOption = False,
     adopt: AdoptOption = False,
-    folder: Annotated[
-        str | None,
-        typer.Argument(
-            help="A folder of data, on disk or in a bucket. Its contents choose the recipe and the sources.",
-            metavar="[FOLDER]",
-            show_default=False,
-        ),
-    ] = None,
-    family: Annotated[
-        str | None,
-        typer.Option(
-            "--family",
-            metavar="FAMILY",
-            help="Read the folder as one dataset of this family, such as `t2i` (photos) or `subject`.",
-        ),
-    ] = None,
+    folder: FolderArgument = None,
+    family: FolderFamilyOption = None,
 ) -> None:
     """Train on a folder of data, or run a recipe's pipeline. Only missing or stale outputs are built.
 
@@ -139,15 +126,7 @@ def run(
     - `nextscale run --rebuild training/sft+`: after an upgrade, train this stage with the corrected code
     - `nextscale run --rebuild 'tokenizer/*'`: fit the frozen tokenizer to the current data, and retrain
     """
-    require_family(family)
-    if folder is not None:
-        from nextscale.pipelines.cli.arguments.run_folder import plan_folder_run
-
-        recipe, settings = plan_folder_run(folder, family, recipe, home, settings or [])
-    elif family:
-        raise UserError(
-            "needs a folder", "--family", f"Name one, as in: nextscale run ./data --family {family}"
-        )
+    recipe, settings = apply_folder(folder, family, recipe, home, settings)
     project = nextscale.Project(recipe, home, settings, fit=fit, unset=unset or ())
     _run(
         project,

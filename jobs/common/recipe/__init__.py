@@ -160,8 +160,8 @@ class Recipe(Section):
     format's defaults. See docs/reference/upgrading.md.
     """
     include: Includes = Field(default={})
-    """The dotted keys whose values come from a shipped recipe, by that recipe's name: `{unified-scratch:
-    [curation, vlm]}`. This file's own values override them, key by key.
+    """The shipped recipe that this file changes, such as `nextflow`, or some of its dotted keys:
+    `{unified-scratch: [curation, vlm]}`. This file's own values override them and their fit, key by key.
     """
     name: str
     """The project's name, shown in the UI and the model card."""

@@ -1,4 +1,4 @@
-"""Resolve a recipe's key `include`, which takes the values of some keys from shipped recipes.
+"""Resolve a recipe's key `include`, which takes a whole shipped recipe, or some of its keys.
 
 Reading the included files and applying them are separate steps, so that a home can store the files. An
 upgrade then changes only new homes.
@@ -24,8 +24,8 @@ KEY = "include"
 
 Values = dict[str, Any]
 
-Includes = dict[str, Annotated[list[str], Field(min_length=1)]]
-"""The dotted keys to include, by the name of a shipped recipe."""
+Includes = str | dict[str, Annotated[list[str], Field(min_length=1)]]
+"""The name of a shipped recipe to include as a whole, or the dotted keys to include by such a name."""
 
 
 def list_shipped_files() -> dict[str, Path]:
@@ -34,6 +34,12 @@ def list_shipped_files() -> dict[str, Path]:
         path for folder in ("", "shipped-models", "studies") for path in (SHIPPED / folder).glob("*.yaml")
     )
     return {path.stem: path for path in sorted(files, key=lambda path: path.name)}
+
+
+def find_whole_include(text: str, path: str) -> str | None:
+    """Return the name in a recipe's `include: NAME`, or None if it includes no whole recipe."""
+    name = yaml_model._parse(text, path)[1].get(KEY)
+    return name if isinstance(name, str) else None
 
 
 def read_included(text: str, path: str, known: Mapping[str, str] | None = None) -> dict[str, str]:
@@ -81,7 +87,7 @@ def parse_with_includes(text: str, path: str, included: Mapping[str, str]) -> Va
             )
             raise UserError(what, _locate(text, path), fix)
         theirs = parse_with_includes(included[name], name, included)
-        for key in keys:
+        for key in keys or theirs:
             value: Any = theirs
             for part in key.split("."):
                 value = value.get(part, ...) if isinstance(value, dict) else ...
@@ -128,15 +134,17 @@ def _override(included: Any, own: Any) -> Any:
 
 
 def _parse_includes(text: str, path: str) -> dict[str, list[str]]:
+    """Return the included keys by the name of their recipe. An empty list stands for all keys."""
+    if name := find_whole_include(text, path):
+        return {name: []}
     includes = yaml_model._parse(text, path)[1].get(KEY) or {}
     if not isinstance(includes, dict) or not all(
         isinstance(keys, list) and keys and all(isinstance(key, str) for key in keys)
         for keys in includes.values()
     ):
-        what = "include must list keys for each shipped recipe"
-        raise UserError(
-            what, _locate(text, path), "Write it as in `include: {unified-scratch: [curation, vlm]}`"
-        )
+        what = "include must name a shipped recipe, or list keys for each"
+        fix = "Write it as in `include: nextflow` or `include: {unified-scratch: [curation, vlm]}`"
+        raise UserError(what, _locate(text, path), fix)
     return includes
 
 

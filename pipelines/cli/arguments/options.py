@@ -118,3 +118,41 @@ def parse_where(filters: list[str] | None) -> dict[str, str]:
             )
         found[name] = value
     return found
+
+
+FolderArgument = Annotated[
+    str | None,
+    typer.Argument(
+        help="A folder of data, on disk or in a bucket. Its contents choose the recipe and the sources.",
+        metavar="[FOLDER]",
+        show_default=False,
+    ),
+]
+FolderFamilyOption = Annotated[
+    str | None,
+    typer.Option(
+        "--family",
+        metavar="FAMILY",
+        help="Read the folder as one dataset of this family, such as `t2i` (photos) or `subject`.",
+    ),
+]
+
+
+def apply_folder(
+    folder: str | None, family: str | None, recipe: str | None, home: str | None, settings: list[str] | None
+) -> tuple[str | None, list[str]]:
+    """Return the recipe and the settings for a command's folder, or the command's own if it has no folder.
+
+    Raises:
+        UserError: the family is unknown or has no folder, or the folder holds no usable data.
+    """
+    require_family(family)
+    if folder is not None:
+        from nextscale.pipelines.cli.arguments.run_folder import plan_folder_run
+
+        return plan_folder_run(folder, family, recipe, home, settings or [])
+    if family:
+        raise UserError(
+            "needs a folder", "--family", f"Name one, as in: nextscale run ./data --family {family}"
+        )
+    return recipe, settings or []

@@ -26,11 +26,12 @@ from nextscale.infra.notices import Notice, warn
 from nextscale.jobs.common.fingerprints.baseline import list_changed_defaults
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.includes import SHIPPED as SHIPPED
+from nextscale.jobs.common.recipe.includes import find_whole_include, read_included
 from nextscale.jobs.common.recipe.includes import list_shipped_files as list_shipped_files
-from nextscale.jobs.common.recipe.includes import read_included
 from nextscale.jobs.common.recipe.merge import Setting, is_within, overlaps
 from nextscale.pipelines.workspace.home import Workspace, _find_stored, resume
 from nextscale.pipelines.workspace.recipes.anchoring import find_anchors
+from nextscale.pipelines.workspace.recipes.file_settings import list_contested_settings, list_file_settings
 from nextscale.pipelines.workspace.recipes.layer_matching import match_recipe
 from nextscale.pipelines.workspace.recipes.plugin_trust import trust_named_plugins
 from nextscale.pipelines.workspace.recipes.recipe_choice import follow_settings, open_choice
@@ -118,7 +119,8 @@ def start_draft(
     if recipe is not None and archived is None:
         if unset:
             raise UserError("a named recipe starts without earlier settings", "--unset", "Leave out --recipe")
-        return replace(_start_from_file(place, recipe, stored, known, given), given=given)
+        started = _start_from_file(place, recipe, stored, known, given)
+        return replace(started, given=[*started.given, *given])
     assert stored is not None
     started = _restore(stored, known)
     if archived:
@@ -146,7 +148,10 @@ def finish_draft(finished: Draft) -> Workspace:
 def _start_from_file(
     home: str, recipe: str, stored: Workspace | None, known: HomeLayers, given: Sequence[Setting]
 ) -> Draft:
-    """Start a draft from a user's file, or from a shipped recipe as the home first ran it."""
+    """Start a draft from a user's file, or from a shipped recipe as the home first ran it.
+
+    The draft's `given` has the values of a user's file that outrank an included recipe and its fit.
+    """
     files = list_shipped_files()
     if recipe in files:  # A shipped recipe takes precedence over a file of the same name.
         shipped, path = recipe, str(files[recipe])
@@ -160,11 +165,16 @@ def _start_from_file(
     name = next((f"name={one.value}" for one in reversed(given) if one.key == "name" and shipped), "")
     shipped = name if name in known.shipped else shipped
     file = known.shipped.get(shipped) or (_read_installed(path) if shipped else read_recipe_file(path, known))
+    if base := find_whole_include(file.text, file.path):
+        started = _start_from_file(home, base, stored, known, given)
+        return replace(started, given=list_file_settings(file, started.written), including_file=file)
     started = Draft(
         home, Layers(file=file), stored=stored, known=known, home_file=read_home_file(home), is_named=True
     )
     if shipped:
         started = started.with_known(shipped={shipped: file} | known.shipped)
+    else:
+        started = replace(started, given=list_contested_settings(started))
     return open_choice(replace(started, is_own_file=not shipped), _read_shipped)
 
 

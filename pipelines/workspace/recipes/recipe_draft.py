@@ -14,7 +14,7 @@ from typing import Any
 from pydantic import BaseModel
 
 from nextscale.assets.home.history.fit import Fit
-from nextscale.assets.home.history.layers import HomeLayers, Layers
+from nextscale.assets.home.history.layers import HomeLayers, Layers, RecipeFile
 from nextscale.assets.home.home_file import HomeFile
 from nextscale.infra.config import yaml_model
 from nextscale.infra.config.safe_yaml import copy_values
@@ -76,6 +76,8 @@ class Draft:
     """Whether the command names the recipe, so that the draft starts from its file."""
     is_own_file: bool = False
     """Whether the recipe is a file of the user that this command has read."""
+    including_file: RecipeFile | None = None
+    """The user's file with `include: NAME` that the command names. Its values are the first of `given`."""
     fit_problem: UserError | None = None
     """The reason why the fit's cluster is unknown. A draft with this problem can be shown, but not stored."""
 
@@ -155,8 +157,11 @@ class Draft:
         values = expand_start_names(self.home, {key: one for key, one in values.items() if key != "fit"})
         values = convert_recipe(values, self.home_file.recipe_format)[0]
         layers = [*self._automatic_layers, *self._list_user_layers()]
+        # A plug-in that a file names is looked for beside that file.
+        path = (self.including_file or self.layers.file).path
+        targets += [one.value for one in self.given if one.origin != SET]
         context = {
-            "path": self.layers.file.path,
+            "path": path,
             "home": self.home,
             **self.defaults.context,
             "written": self.written | {"anchored": targets},
@@ -167,7 +172,7 @@ class Draft:
             "is_quiet": not warns,
         }
         recipe = self._validate(Recipe, values, layers, context)
-        return anchor_recipe(recipe, self.layers.file.path, self.home, self.stored)
+        return anchor_recipe(recipe, path, self.home, self.stored)
 
     def locate(self, key: str) -> str:
         """Return `path:line` of a dotted key in the recipe's file, or in a file that it includes."""
@@ -248,7 +253,7 @@ class Draft:
     ) -> M:
         file, settings = self.layers.file, _join(layers)
         # Only the settings of the present command are blamed on `--set`.
-        earlier = {one.key: one.origin for one in settings if one not in self.given}
+        earlier = {one.key: one.origin for one in settings if one not in self.given or one.origin != SET}
         places = {key: f"an earlier {SET}" if origin == SET else origin for key, origin in earlier.items()}
         node, typed = yaml_model._parse(file.text, file.path)[0], {one.key: one.text for one in settings}
         return yaml_model._validate(model, file.path, node, copy_values(values), typed, context, places)

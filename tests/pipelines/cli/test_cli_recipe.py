@@ -5,6 +5,7 @@ import json
 import re
 
 import pytest
+from PIL import Image
 from tests.pipelines.pages.test_pages import visit
 
 import nextscale
@@ -87,3 +88,24 @@ def test_the_command_the_api_and_the_page_agree_and_the_page_takes_back_a_settin
         assert "Did you mean" in visitor.get("/recipe?key=stpes").text
         visitor.post("/recipe/unset", data={"key": STEPS}).raise_for_status()
     assert resume(str(home)).recipe.stages["pretrain"].steps == 0
+
+
+def test_a_folder_gives_the_recipe_and_the_plan_of_a_run_on_it(in_process, tmp_path):
+    (tmp_path / "seed").mkdir()  # A folder with the name of a key needs its `./`.
+    for number in range(3):
+        Image.effect_noise((200, 200), 40 + number).save(tmp_path / f"seed/{number}.png")
+    assert in_process("recipe", "seed", "--recipe", "photos").stdout.startswith("seed=0")
+    for arguments in (["./seed", "sources.t2i.uri"], ["sources.t2i.uri", "./seed"]):
+        assert in_process("recipe", *arguments).stdout.startswith(f'sources.t2i.uri="{tmp_path / "seed"}"')
+    assert "needs a folder" in in_process("plan", "--family", "t2i").stderr
+    assert "no such folder" in in_process("plan", "./missing").stderr
+    assert not (tmp_path / "home").exists()
+
+
+@pytest.mark.integration
+def test_a_plan_counts_the_images_of_its_folder(in_process, tmp_path):
+    (tmp_path / "data").mkdir()
+    for number in range(3):
+        Image.effect_noise((200, 200), 40 + number).save(tmp_path / f"data/{number}.png")
+    done = in_process("plan", "data", "--recipe", "finetune")
+    assert re.search(r"^t2i/scored +3 ", done.stdout, re.MULTILINE), done.stdout + done.stderr

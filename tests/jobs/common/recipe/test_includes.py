@@ -54,9 +54,9 @@ def test_a_value_is_traced_to_the_line_of_the_file_that_sets_it(tmp_path):
         ("{../../secret: [vlm]}", "no recipe '../../secret' is shipped"),
         ("{photos: [vlmm]}", "the recipe photos does not set 'vlmm'"),
         ("{photos: [name.first]}", "does not set 'name.first'"),
-        ("{photos: vlm}", "include must list keys"),
-        ("{photos: []}", "include must list keys"),
-        ("photos", "include must list keys"),
+        ("{photos: vlm}", "include must name a shipped recipe, or list keys"),
+        ("{photos: []}", "include must name a shipped recipe, or list keys"),
+        ("photo", "no recipe 'photo' is shipped"),
     ],
 )
 def test_a_wrong_include_is_refused_with_its_line(tmp_path, include, message):

@@ -1,0 +1,147 @@
+"""A value in the user's file or in `--set` is the value that runs, whatever the included fit says."""
+
+import random
+from dataclasses import replace
+
+import pytest
+import yaml
+from PIL import Image
+from tests.releases.resolved_recipes import Command, machine
+
+from nextscale.infra.config.yaml_model import _set
+from nextscale.infra.errors import UserError
+from nextscale.infra.notices import Notice
+from nextscale.infra.plugins.trust import is_trusted
+from nextscale.jobs.common.recipe.includes import SHIPPED, parse_recipe
+from nextscale.jobs.common.recipe.merge import flatten, get_value
+from nextscale.pipelines.project import project_from_environment
+from nextscale.pipelines.workspace.recipes.drafting import finish_draft, start_draft
+from nextscale.pipelines.workspace.recipes.fit import apply_fit, draft_with_fit
+from nextscale.pipelines.workspace.recipes.recipe_changes import to_json
+from nextscale.pipelines.workspace.recipes.recipe_report import explain_recipe
+
+RECIPES = sorted(path.stem for path in SHIPPED.glob("*.yaml"))
+SOURCE = "sources.t2i={kind: folder, uri: images}"
+OWN = "model: {pretrained: we/llama}\nstages: {sft: {readings: {max_steps: 77}}}\n"
+ALL_SECTIONS = f"{{nextflow: {list(parse_recipe((SHIPPED / 'nextflow.yaml').read_text(), 'nextflow'))}}}"
+
+
+@pytest.fixture(autouse=True)
+def folder(tmp_path, monkeypatch):
+    monkeypatch.chdir(tmp_path)
+    (tmp_path / "images").mkdir()
+    Image.new("RGB", (400, 400)).save(tmp_path / "images/0.png")
+    return tmp_path
+
+
+def resolve(recipe, *settings, gpus=0, home="home"):
+    with machine(Command(None, (), gpu=gpus)):
+        return draft_with_fit(home, recipe, [SOURCE, *settings])
+
+
+def write(folder, text):
+    (folder / "mine.yaml").write_text(text)
+    return "mine.yaml"
+
+
+def choose_changes(name, gpus, rng):
+    """Return new values for three whole numbers of a recipe, preferring those that its fit sets."""
+    with machine(Command(None, (), gpu=gpus)):
+        draft = apply_fit(start_draft("home", name, [SOURCE]))
+    values, origins = dict(flatten(to_json(draft.resolve()))), draft.merged.origins
+    keys = [
+        key for key in origins if type(values.get(key)) is int and not key.startswith(("sources", "format"))
+    ]
+    fitted = [key for key in keys if origins[key].layer.name != "file"]
+    return {key: 2 * values[key] or 1 for key in [*rng.sample(fitted, min(2, len(fitted))), rng.choice(keys)]}
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("gpus", [0, 1, 8])
+@pytest.mark.parametrize("name", RECIPES)
+def test_what_the_user_writes_runs_or_is_refused(folder, name, gpus):
+    rng, accepted = random.Random(f"{name} {gpus}"), 0
+    for _ in range(4):
+        changes, written = choose_changes(name, gpus, rng), {"include": name}
+        for key, value in changes.items():
+            _set(written, key, value)
+        file = write(folder, yaml.safe_dump(written))
+        try:
+            from_settings = resolve(name, *(f"{key}={value}" for key, value in changes.items()), gpus=gpus)
+        except UserError:
+            with pytest.raises(UserError):
+                resolve(file, gpus=gpus)
+            continue
+        accepted += 1
+        assert resolve(file, gpus=gpus).recipe == from_settings.recipe
+        assert {key: get_value(to_json(from_settings.recipe), key) for key in changes} == changes
+    assert accepted
+
+
+@pytest.mark.parametrize("gpus", [0, 8])
+@pytest.mark.parametrize("include", ["nextflow", ALL_SECTIONS], ids=["whole", "sections"])
+def test_the_file_wins_over_the_included_fit_and_a_setting_over_the_file(folder, include, gpus):
+    file = write(folder, f"include: {include}\n{OWN}")
+    recipe, plain = resolve(file, gpus=gpus).recipe, resolve("nextflow", gpus=gpus).recipe
+    assert (recipe.model.pretrained, recipe.model.text_tokenizer) == ("we/llama", "we/llama")
+    assert recipe.stages["sft"].readings.max_steps == 77
+    assert recipe.stages["pretrain_large"] == plain.stages["pretrain_large"], "the fit still applies"
+    assert resolve(file, "stages.sft.readings.max_steps=88").recipe.stages["sft"].readings.max_steps == 88
+
+
+def test_a_rule_of_the_file_itself_stays_above_the_file(folder):
+    rule = "fit: {rules: {mine: {values: {stages.sft.readings.max_steps: 55}}}}"
+    file = write(folder, f"include: {ALL_SECTIONS}\n{OWN}{rule}")
+    assert resolve(file).recipe.stages["sft"].readings.max_steps == 55
+
+
+def test_sections_merge_with_the_fit_but_a_new_mapping_or_another_kind_does_not(folder):
+    own = "tokens: {prefetch: 7}\nvlm: {kind: source}\nstages: {sft: {mixture: {understanding: 1}}}\n"
+    recipe = resolve(write(folder, f"include: nextflow\n{own}inference: {{batch_size: 2}}"), gpus=1).recipe
+    assert (recipe.tokens.prefetch, recipe.tokens.device) == (7, "cuda")
+    assert (recipe.vlm.kind, recipe.stages["sft"].mixture) == ("source", {"understanding": 1})
+
+
+def test_the_file_decides_between_the_recipes_of_unified(folder):
+    assert resolve(write(folder, "include: unified\nseed: 3")).recipe.model.pretrained == "unified-base"
+    assert resolve(write(folder, "include: unified\nmodel: {pretrained: null}")).recipe.model.preset == "tiny"
+
+
+def test_values_and_errors_name_the_line_of_the_file_also_in_later_commands(folder):
+    workspace = resolve(write(folder, f"include: nextflow\n{OWN}"))
+    workspace.keep_recipe()
+    (folder / "mine.yaml").unlink()
+    (value,) = explain_recipe("home", None, ["seed=1"], key="stages.sft.readings.max_steps").values
+    assert (value.value, value.origin) == (77, "mine.yaml:3")
+    with pytest.raises(UserError, match="Did you mean 'max_steps'") as refusal:
+        resolve(write(folder, "include: nextflow\n\nstages: {sft: {readings: {max_step: 7}}}"))
+    assert refusal.value.where == "mine.yaml:3"
+
+
+def test_a_plugin_beside_the_file_is_found_and_trusted(folder):
+    (folder / "project").mkdir()
+    (folder / "project/mine.py").write_text("def score(images):\n    return [1] * len(images)\n")
+    score = "curation: {t2i: {scores: {mine: {target: 'mine.py:score'}}}}"
+    plugin = resolve(f"project/{write(folder / 'project', f'include: photos\n{score}')}").recipe
+    assert plugin.curation.t2i.scores["mine"].code.folder == str(folder / "project")
+    assert is_trusted(plugin.curation.t2i.scores["mine"])
+
+
+def test_dagster_loads_such_a_file(folder, monkeypatch):
+    file = write(folder, "include: unified\nsources: {t2i: {uri: images}}\nseed: 5")
+    monkeypatch.setenv("NEXTSCALE_RECIPE", file)
+    monkeypatch.setenv("NEXTSCALE_HOME", "home")
+    assert project_from_environment().recipe.seed == 5
+
+
+def test_a_home_in_which_the_fit_has_won_keeps_its_value_and_says_so(folder):
+    file = write(folder, f"include: {ALL_SECTIONS}\nstages: {{sft: {{readings: {{max_steps: 77}}}}}}")
+    with machine(Command(None, ())):
+        started = start_draft("home", file, [SOURCE])
+        before = finish_draft(apply_fit(replace(started, given=started.given[-1:])))
+    before.keep_recipe()
+    assert before.recipe.stages["sft"].readings.max_steps == 30
+    with pytest.warns(Notice, match="keeps .*max_steps=30.*--set stages.sft.readings.max_steps=77"):
+        assert resolve(file).recipe == before.recipe
+    write(folder, (folder / file).read_text() + "\nseed: 0")
+    assert resolve(file).recipe.stages["sft"].readings.max_steps == 77
