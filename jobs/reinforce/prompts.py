@@ -31,7 +31,9 @@ from nextscale.jobs.reinforce.settings import (
     RealImagesReward,
     ReinforceSettings,
     SceneEdits,
+    SceneReward,
 )
+from nextscale.jobs.sample_data.scenes.claims import parse_claims
 from nextscale.jobs.sample_data.scenes.draw import png_bytes
 from nextscale.jobs.sample_data.scenes.edits import sample_edit
 from nextscale.jobs.sample_data.scenes.find import SIDE, Found
@@ -137,6 +139,7 @@ def _read_captions(
     assert settings.captions is not None
     rewards = settings.reinforcement.rewards.values()
     most = max((one.references for one in rewards if isinstance(one, RealImagesReward)), default=1)
+    are_scenes = any(isinstance(one, SceneReward) for one in rewards)
     schedule, prompts = nearest(settings.level.schedules(), 1, 1), list[Prompt]()
     # The example is one more image, if the caption has one, because a reference would match itself perfectly.
     for caption, reals in choose_captions(
@@ -145,7 +148,8 @@ def _read_captions(
         has_example = len(prompts) < _CAPTION_EXAMPLES
         example = output_files.png_bytes(reals[-1].load(schedule), {}) if has_example else None
         references = tuple(Reference(real, schedule) for real in reals[:most])
-        prompts.append(Prompt(caption, example=example, references=references))
+        truth = parse_claims(caption) if are_scenes else None
+        prompts.append(Prompt(caption, truth, example=example, references=references))
     if not any(isinstance(one, LikenessReward) and one.by == "class" for one in rewards):
         return prompts
     captions = [prompt.text for prompt in prompts]

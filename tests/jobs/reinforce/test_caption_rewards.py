@@ -229,3 +229,10 @@ def test_rewards_that_name_the_same_encoder_share_it_and_its_embeddings(
     assert loaded.open("c", LikenessReward(encoder=encoders["dinov2"])) is not first
     assert first.images(images) is first.images([*images])
     assert not first.images(images).equal(first.images([noise(2)]))
+
+
+def test_the_reward_for_scenes_reads_the_claims_of_a_caption(tmp_path: Path) -> None:
+    folders = [publish_drop(tmp_path, {1: "a photo of a red star on a gray background", 2: "joy"})]
+    truths = {one.text[:3]: one.truth for one in prompts_of(folders, reward={"kind": "scenes"})}
+    assert (truths["a p"].include[0].color, truths["a p"].background, truths["joy"]) == ("red", "gray", None)
+    assert not any(one.truth for one in prompts_of(folders, reward={"kind": "colours"}))
