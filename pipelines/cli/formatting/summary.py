@@ -151,7 +151,7 @@ def _list_images(trained: TrainingSummary, with_figures: bool, verbose: bool) ->
     """
     overview, tasks, samples = trained.find_image(OVERVIEW), trained.find_image(TASKS), trained.samples()
     if tasks:
-        yield f"the first tests: {shorten_path(tasks)}"
+        yield f"each task, before and after: {shorten_path(tasks)}"
     if overview:
         yield "a curated record and the model's result, for each kind of data:"
         yield f"  {shorten_path(overview)}"
