@@ -36,8 +36,9 @@ CHANGED_FOR_NEW_HOMES = {
         *(f"stages.{one}.warmup_steps" for one in ("alignment", "continued", "sft", "reasoning")),
         *(f"stages.pretrain{one}.warmup_steps" for one in ("", "_small", "_large", "_256", "_512", "_1024")),
     ),
-    "photos|finetune|one-|demo": ("curation.video.crop_bars", "curation.video.classes"),
     "photos|finetune|one-": (
+        "curation.video.crop_bars",
+        "curation.video.classes",
         "curation.video.filters.max_looks_rank",
         "curation.video.filters.max_clarity_rank",
     ),
@@ -48,7 +49,6 @@ CHANGED_FOR_NEW_HOMES = {
         "family_evaluation.compare_with_start",
     ),
     "one-": ("curation.t2i.altered_copies",),
-    "demo": ("curation.check_texts", "inference.reduced_decoding"),
 }
 """The keys in which a new home may differ from one of the last release, by a pattern for the case's name."""
 
@@ -100,7 +100,8 @@ def test_a_home_with_layers_keeps_its_recipe(recorded, tmp_path, release, name):
     assert not [one for one in layers if one["origin"] == "a change of the stored recipe"]
 
 
-@pytest.mark.parametrize("name", CASES)
+# In a new home, the demo is another recipe. The tests above show that an existing home keeps its own.
+@pytest.mark.parametrize("name", [name for name in CASES if name != "demo"])
 def test_a_command_gives_the_recipe_of_the_last_release(recorded, tmp_path, name):
     case = recorded(name, "0.8.0")
     recipe = execute(CASES[name][-1], restore(case["before"], tmp_path / case["home"]))
