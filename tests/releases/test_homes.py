@@ -199,9 +199,16 @@ def test_a_home_keeps_its_fit(open_project, release):
     assert resume("fitted").recipe.levels["256"].cell == 8
 
 
-def assert_only_curation_is_outdated(states):
+def list_outdated_curation(states):
+    """Return the outdated assets but the tokens, packs and first stage, which all old homes share."""
     assert set(states.values()) <= {"fresh", "outdated"}
-    assert all(key.startswith("t2i/") for key, state in states.items() if state == "outdated")
+    first = next(key for key in states if key.startswith("training/"))
+    outdated = {key for key, state in states.items() if state == "outdated"}
+    return {key for key in outdated - {first} if not key.startswith(("tokens/", "packs/"))}
+
+
+def assert_only_curation_is_outdated(states):
+    assert all(key.startswith("t2i/") for key in list_outdated_curation(states))
 
 
 @pytest.mark.parametrize("release", mark_middle_releases(WITH_ALL_HOMES[3:]))
@@ -259,7 +266,7 @@ def test_a_home_of_unified_keeps_its_splits_its_corrections_and_its_layers(open_
     states = {one["asset"]: one["state"] for one in old.json("status", home)["assets"]}
     corrected = ("t2i/scored", "subject/scored", "video/scored", "video/tracked")
     outdated = ("edit/scored", "edit/judged", *(corrected if release == "0.5.0" else ()))
-    assert states == dict.fromkeys(states, "fresh") | dict.fromkeys(outdated, "outdated")
+    assert list_outdated_curation(states) == {*outdated, "t2i/deduplicated", "t2i/captioned"}
     assert "validation (2 files) is held out, test (2 files) is left out" in old("status", home)
     for command in (json.loads(Path(UNIFIED_COMMAND).read_text()), [home]):
         assert [one["asset"] for one in old.json("run", *command)["assets"] if not one["reused"]] == []
@@ -296,7 +303,7 @@ def test_a_home_of_pages_keeps_its_corrections_its_takedown_and_its_continued_mo
     old, home = open_project(release), WEB[0]
     status = old.json("status", home)
     states = {one["asset"]: one["state"] for one in status["assets"]}
-    assert states == dict.fromkeys(states, "fresh") | {"web/scored": "outdated"}
+    assert list_outdated_curation(states) == {"web/scored", "t2i/deduplicated", "t2i/captioned"}
     assert "takedown_warnings" not in status
     assert [one["asset"] for one in old.json("run", home)["assets"] if not one["reused"]] == []
     models = old.json("models", home)["models"]
@@ -551,10 +558,10 @@ def test_a_stage_starts_from_a_stored_model(open_project):
 def test_a_raised_version_repeats_nothing_until_it_is_asked_to(open_project, monkeypatch):
     old = open_project("0.1.1")
     folder = old.interrupt_last_training()
-    raise_version(monkeypatch, training, corrections={"4": "the loss counts every token"})
+    raise_version(monkeypatch, training, corrections={"5": "the loss counts every token"})
     alignment = old.status()["training/alignment"]
     assert alignment["state"] == "outdated"
-    assert alignment["why"] == "made by version 3 of its job, now 4; since then: the loss counts every token"
+    assert alignment["why"] == "made by version 3 of its job, now 5; since then: the loss counts every token"
     assert not draws_as_then(old, "--stage", "alignment", "--step", 8, "--seed", 1)
     assert old.run() == LAST
     assert draws_as_then(old)
