@@ -126,9 +126,9 @@ def summarise_verdicts(families: Mapping[str, Family], model: str) -> dict[str, 
     """
     found = defaultdict[str, dict[str, list[str]]](lambda: defaultdict(list))
     for family, own in families.items():
-        for metric in (one for one in own.metrics if model in one.scores and not one.measure.is_diagnostic):
+        for metric in (one for one in own.metrics if model in one.scores):
             score = metric.scores[model]
-            if score.difference:
+            if score.difference and (score.difference.verdict == "worse" or not metric.measure.is_diagnostic):
                 scope = f" on {score.difference.documents:,} shared" * bool(score.incomparable)
                 found[score.difference.verdict][family].append(metric.measure.name + scope)
     clear = {

@@ -37,7 +37,7 @@ class Measure:
     """Whether the metric is in nats per token, and therefore depends on the tokenizers."""
     is_binary: bool = False
     is_diagnostic: bool = False
-    """Whether the metric describes how the model works, and so is left out of the summary of its quality."""
+    """Whether the metric describes how the model works. A summary of quality has it only if it is worse."""
 
 
 LOSS = Measure("held-out loss", "documents", lower_is_better=True, is_loss=True)
