@@ -19,6 +19,7 @@ from PIL import Image, ImageFilter
 from selenium import webdriver
 from tests.pipelines.browser import browser as browser
 from tests.pipelines.browser import click, sees, text_of, wait_on_page
+from tests.pipelines.test_scheduling import REPOSITORY
 from tests.platforms import needs_linux
 from tests.ports import find_free_port
 from tests.shipped_recipes import ALL_FAMILIES
@@ -113,6 +114,21 @@ def test_dagster_shows_a_picture_at_once_and_leads_to_our_page(
     sees(browser, ["Records", "Statistics"])
 
 
+def test_our_link_leaves_the_launchpads_button_free(browser: webdriver.Chrome, server: str) -> None:
+    overlaps = """
+        const button = [...document.querySelectorAll('button')].find(one => /Launch Run/i.test(one.innerText));
+        if (!button) return null;
+        const link = document.querySelector('#nextscale-link');
+        const [a, b] = [button, link].map(one => one.getBoundingClientRect());
+        return [a.left < b.right && b.left < a.right && a.top < b.bottom && b.top < a.bottom];
+    """
+    browser.set_window_size(1280, 800)
+    location = REPOSITORY["repositoryLocationName"]
+    browser.get(f"{server}/dagster/locations/{location}/jobs/bring_up_to_date/playground")
+    wait_on_page(browser, lambda: browser.find_elements("css selector", ".CodeMirror"), "the launchpad")
+    assert wait_on_page(browser, lambda: browser.execute_script(overlaps), "the launch button") == [False]
+
+
 @pytest.mark.chaos
 def test_an_asset_is_made_by_a_click(browser: webdriver.Chrome, server: str, project: Project) -> None:
     wanted = dg.AssetRecordsFilter(asset_key=asset_key("t2i/topics"), asset_partitions=[DROP])
@@ -191,7 +207,7 @@ def test_a_picture_is_drawn_and_edited(browser: webdriver.Chrome, server: str, t
     assert not browser.find_element("css selector", ".warnings").is_displayed()
     probe_images()[0].save(tmp_path / "photo.png")
     browser.find_element("id", "files").send_keys(str(tmp_path / "photo.png"))
-    browser.switch_to.active_element.send_keys("a daisy\n")
+    browser.switch_to.active_element.send_keys(webdriver.Keys.CONTROL, "a", webdriver.Keys.NULL, "a daisy\n")
     sees(browser, ["cannot reconstruct the input image", "shipped model flowers or flowers-v2", "Finished."])
     assert browser.find_element("css selector", ".warnings img").get_property("naturalWidth") == 128
 

@@ -58,9 +58,11 @@ def draw(site: Here, model: str = "", versus: str = "") -> Response:
     }
     # An unfinished training has only checkpoints, and its name selects the newest.
     newest = {name.partition("@")[0]: name for name in reversed(stored)}
+    known = {*newest, *(one for group in groups.values() for pair in group.items() for one in pair)}
     return site.page(
         "draw",
         groups=groups,
+        unknown=[name for name in dict.fromkeys([model, versus]) if name and name not in known],
         exact_names={stage: one.name for stage, one in stages.items()},
         max_images=MAX_HISTORY_IMAGES,
         max_bytes=MAX_HISTORY_BYTES,

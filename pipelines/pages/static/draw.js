@@ -6,8 +6,9 @@ import { ImageHistory } from "./image_history.js";
 const $ = (selector, within = document) => within.querySelector(selector);
 const form = $("#order");
 const { placeholder } = form.prompt;
-const imageHistory = new ImageHistory({ reuse, edit });
+const imageHistory = new ImageHistory({ reuse, edit: editResult });
 let inputs = [];
+let usedPrompt; // The prompt of the last request, or the prompt that `reuse` has filled in.
 const running = new Map(); // The unfinished requests, each with its AbortController.
 
 /** The server's refusal of a request, or its report of a failure. */
@@ -23,8 +24,14 @@ function edit(files) {
   $("#inputs span").replaceChildren(...files.map((file) => picture(file, "Image to edit")));
   $("#go").textContent = files.length ? "Edit" : "Generate";
   form.prompt.placeholder = files.length ? "Change the background to black." : placeholder;
-  form.prompt.value = $("#files").value = "";
+  $("#files").value = "";
   form.prompt.focus();
+}
+
+/** Start to edit a generated image. A prompt that was used already makes way for the instruction. */
+function editResult(files) {
+  if (form.prompt.value === usedPrompt) form.prompt.value = "";
+  edit(files);
 }
 
 /** Return the name of an option's model. A stage's own name would mean another model after the next training. */
@@ -36,6 +43,7 @@ function getExactName(option) {
 function reuse(entry) {
   edit(entry.inputs);
   for (const name of ["prompt", "seed", "guidance", "temperature", "size"]) form[name].value = entry.options[name] ?? "";
+  usedPrompt = form.prompt.value;
   form.think.checked = "think" in entry.options;
   form.versus.value = "";
   const option = [...form.model.options].find((one) => getExactName(one) === entry.model.name);
@@ -102,7 +110,7 @@ function show(drawing, event, prompt, model) {
   Object.assign($(".result", drawing), { src: scale.src, alt: prompt });
   if (event.type.endsWith(".completed")) {
     $(".fields", drawing).hidden = false;
-    $("button", drawing).addEventListener("click", () => edit([file]));
+    $("button", drawing).addEventListener("click", () => editResult([file]));
     Object.assign($("a", drawing), { href: scale.src, download: file.name });
   }
   return { image: file, about: $(".about", drawing).textContent };
@@ -168,6 +176,7 @@ async function generate(requests, state) {
 
 form.addEventListener("submit", async (submission) => {
   submission.preventDefault();
+  usedPrompt = form.prompt.value;
   const given = [...new FormData(form)].filter(([name, value]) => value !== "" && name !== "model" && name !== "versus");
   // The seed is chosen here, so that both models get the same one, and so does a request that is repeated.
   const options = { seed: Math.floor(Math.random() * 2 ** 31), ...Object.fromEntries(given) };
@@ -185,7 +194,11 @@ form.addEventListener("submit", async (submission) => {
   generate(requests, state);
 });
 
-$("#cancel").addEventListener("click", () => {
+// The second click of a double click must not generate another image.
+$("#go").addEventListener("click", (click) => click.detail > 1 && click.preventDefault());
+
+$("#cancel").addEventListener("click", ({ detail: clicks }) => {
+  if (clicks > 1) return; // This button appears where the first click was.
   for (const [request, controller] of running) {
     controller.abort();
     endRequest(request);
@@ -203,7 +216,8 @@ $("#files").addEventListener("change", ({ target }) => edit([...target.files]));
 $("#anew").addEventListener("click", () => edit([]));
 
 for (const example of document.querySelectorAll("#examples button")) {
-  example.addEventListener("click", () => {
+  example.addEventListener("click", ({ detail: clicks }) => {
+    if (clicks > 1) return;
     form.prompt.value = example.value;
     form.requestSubmit($("#go"));
   });
