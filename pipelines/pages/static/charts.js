@@ -37,9 +37,9 @@ class Chart {
     return { width: this.area.clientWidth, height: HEIGHT };
   }
 
-  async load(query, onlyRunning, signal) {
+  async load(query, onlyUnfinished, signal) {
     const read = async (line, at) => {
-      if (onlyRunning && this.answers[at] && !this.answers[at].running) return this.answers[at];
+      if (onlyUnfinished && this.answers[at] && !this.answers[at].unfinished) return this.answers[at];
       const response = await fetch(`${line.url}&${query}`, { signal });
       if (!response.ok) throw new Error(`The curve of ${line.label} cannot be read.`);
       return response.json();
@@ -125,7 +125,7 @@ class Chart {
   }
 }
 
-/** A group of charts with one set of controls. It keeps updating while a training runs. */
+/** A group of charts with one set of controls. It keeps updating until its trainings have finished, because a stopped one may be resumed. */
 class TrainingCharts extends HTMLElement {
   connectedCallback() {
     if (this.charts) return; // htmx has moved this element into a new version of the page.
@@ -152,7 +152,7 @@ class TrainingCharts extends HTMLElement {
     this.update();
   }
 
-  async update(onlyRunning = false) {
+  async update(onlyUnfinished = false) {
     clearTimeout(this.timer);
     this.request?.abort();
     const { signal } = (this.request = new AbortController());
@@ -163,7 +163,7 @@ class TrainingCharts extends HTMLElement {
     slider.ariaValueText = slider.value > 0 ? `mean of the last ${exact.format(WINDOWS[slider.value])} steps` : "off";
     this.querySelector("output").value = slider.ariaValueText;
     try {
-      await Promise.all(this.charts.map((chart) => chart.load(query, onlyRunning, signal)));
+      await Promise.all(this.charts.map((chart) => chart.load(query, onlyUnfinished, signal)));
     } catch (error) {
       if (signal.aborted) return;
       this.querySelector("figure small").textContent = error.message;
@@ -172,7 +172,7 @@ class TrainingCharts extends HTMLElement {
     const answers = this.charts.flatMap((chart) => chart.answers);
     if (this.chooseWindow(Math.max(0, ...answers.map((answer) => answer.steps)))) return this.update();
     for (const chart of this.charts) chart.show({ x: x.value, log: log.checked });
-    if (answers.some((answer) => answer.running)) this.poll();
+    if (answers.some((answer) => answer.unfinished)) this.poll();
   }
 
   /** Smooth over about a twentieth of the longest curve, until the user chooses. Return whether that is new. */

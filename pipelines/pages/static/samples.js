@@ -28,13 +28,13 @@ class SampleSlider extends HTMLElement {
     const answer = await fetch(url, { signal }).then((response) => response.json()).catch(() => null);
     if (signal.aborted) return;
     if (answer) this.show(answer);
-    if (answer?.running ?? true) this.timer = setTimeout(() => this.isConnected && this.update(), POLL_MS);
+    if (answer?.unfinished ?? true) this.timer = setTimeout(() => this.isConnected && this.update(), POLL_MS);
   }
 
-  show({ steps, step, images, running }) {
+  show({ steps, step, images, unfinished }) {
     this.steps = steps;
     this.querySelector("label").hidden = !steps.length;
-    const note = running ? "Samples appear at the first checkpoint." : "This training generated no samples.";
+    const note = unfinished ? "Samples appear at the first checkpoint." : "This training generated no samples.";
     this.querySelector("small").textContent = steps.length ? "" : note;
     Object.assign(this.slider, { max: steps.length - 1, value: steps.indexOf(step) });
     if (step === null || step === this.shown) return;

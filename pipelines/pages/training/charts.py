@@ -111,11 +111,11 @@ def series(
     """Return the points of one curve of a training, between `low` and `high` on the x axis.
 
     The response has the `values`, the `smoothed` means over the last `window` steps if they differ, the
-    number of `steps`, whether the training is `running`, and whether it recorded this x axis (`has_x`).
+    number of `steps`, whether the training is `unfinished`, and whether it recorded this x axis (`has_x`).
     """
     folder = folder_of(site, run)
     standing, found = TrainingSnapshot(folder, run).standing, read_series(folder, [metric], until).get(metric)
-    answer: dict[str, Any] = {"running": bool(standing and standing.running), "steps": 0, "has_x": True}
+    answer: dict[str, Any] = {"unfinished": standing is not None, "steps": 0, "has_x": True}
     if found is None:
         return answer
     answer["steps"] = int(found.steps_N[-1])

@@ -31,7 +31,7 @@ from nextscale.pipelines.pages.training.training_table import (
     filter_rows,
     sort_rows,
 )
-from nextscale.pipelines.pages.training.watching import Run, TrainingSnapshot, folder_of
+from nextscale.pipelines.pages.training.watching import Run, TrainingSnapshot, find_failed, folder_of
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.models.current import find_current_model
 from nextscale.pipelines.workspace.models.labels import get_title, read_labels
@@ -161,6 +161,12 @@ def _build_table(home: Snapshot, words: str, sort: str) -> dict[str, Any]:
     every = build_rows(models[::-1], read_labels(home.project.home), find_current_model(models))
     rows = sort_rows(filter_rows(every, words), sort)
     columns = choose_columns(rows)
+    every_failed = find_failed(home.project.home, {one.place.folder for one in models})
+    failed = [
+        one
+        for one in every_failed
+        if all(word in f"{one.title} {one.model} failed".casefold() for word in words.casefold().split())
+    ]
     shown = [
         (
             row.model.name,
@@ -177,12 +183,14 @@ def _build_table(home: Snapshot, words: str, sort: str) -> dict[str, Any]:
     return {
         "every": every,
         "rows": rows,
+        "failed": failed,
+        "total": len(every) + len(every_failed),
         "columns": columns[:MAX_COLUMNS],
         "hidden": len(columns[MAX_COLUMNS:]),
         "words": words,
         "sort": sort,
         "recipe": recipe_id(home.project.recipe),
-        "version": digest(repr([shown, len(every), words, sort]))[:16],
+        "version": digest(repr([shown, len(every), every_failed, words, sort]))[:16],
     }
 
 

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import re
+from collections.abc import Container
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Annotated, Any
@@ -10,10 +12,10 @@ from fastapi import APIRouter, HTTPException, Query, Response
 
 from nextscale.infra.files import storage
 from nextscale.jobs.common.training.reporting.progress import CURVES, Standing, read_standing
-from nextscale.jobs.common.training.reporting.run_files import METRICS, sampled_steps, samples_at
+from nextscale.jobs.common.training.reporting.run_files import METRICS, name_of, sampled_steps, samples_at
 from nextscale.pipelines.pages.common.chart_lock import CHART_LOCK
 from nextscale.pipelines.pages.site import Here, link
-from nextscale.pipelines.workspace.models.labels import run_of
+from nextscale.pipelines.workspace.models.labels import get_title, read_labels, run_of
 from nextscale.pipelines.workspace.models.ranking import Losses, read_losses
 from nextscale.pipelines.workspace.models.series import HELD_OUT_LOSS, LOSS, read_series
 
@@ -41,6 +43,18 @@ class TrainingSnapshot:
         """The progress of the training, or None if it has finished or never began."""
         return None if storage.exists(storage.join(self.folder, METRICS)) else read_standing(self.folder)
 
+    @property
+    def state(self) -> str:
+        """The training's state: `finished`, `running`, `stopped`, or `failed` if it left no checkpoint."""
+        if self.standing is None:
+            return "finished"
+        return "running" if self.standing.running else "stopped" if self.standing.step else "failed"
+
+    @property
+    def model(self) -> str | None:
+        """The name of the training's model in commands, or None if it trains a tokenizer or a decoder."""
+        return name_of(self.folder) if self.run.count("/") == 1 else None
+
     @cached_property
     def losses(self) -> Losses:
         """The training loss and the held-out loss, as far as the training has got."""
@@ -53,6 +67,22 @@ def folder_of(site: Here, run: str) -> str:
         return storage.join(site.home.uri, "checkpoints", run)
     except ValueError as error:
         raise HTTPException(404, "There is no such training.") from error
+
+
+def find_failed(home: str, models: Container[str]) -> list[TrainingSnapshot]:
+    """Return the trainings that have ended without a checkpoint, and so without a model.
+
+    `models` has the folders of the home's stored models, which need not be read again.
+    """
+    root, labels = storage.join(home, "checkpoints"), read_labels(home)
+    folders = (
+        storage.join(root, stage, name)
+        for stage in storage.list_folders(root)
+        for name in storage.list_folders(storage.join(root, stage))
+        if re.fullmatch("[0-9a-f]{16}", name)
+    )
+    found = (TrainingSnapshot(one, get_title(one, labels)) for one in folders if one not in models)
+    return [one for one in found if one.state == "failed"]
 
 
 @routes.get("/curve")
@@ -73,14 +103,16 @@ def curve(site: Here, run: Run) -> Response:
 def list_samples(site: Here, run: Run, step: int | None = None) -> dict[str, Any]:
     """Return the `steps` at which a training generated samples, and the `images` of one `step`.
 
-    The default is the latest step. Each image is a pair of its prompt and its URL.
+    The default is the latest step. Each image is a pair of its prompt and its URL. An `unfinished` training
+    is running or can be resumed, so it may generate more.
     """
     folder = folder_of(site, run)
     steps, standing = sampled_steps(folder), read_standing(folder)
     step = step if step in steps else max(steps, default=None)
     prompts = [] if step is None else samples_at(folder, step)
     images = [(one, link("/training/sample", run=run, step=step, number=n)) for n, one in enumerate(prompts)]
-    return {"steps": steps, "step": step, "images": images, "running": bool(standing and standing.running)}
+    unfinished = bool(standing and standing.running) or TrainingSnapshot(folder, run).standing is not None
+    return {"steps": steps, "step": step, "images": images, "unfinished": unfinished}
 
 
 @routes.get("/sample")

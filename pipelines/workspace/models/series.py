@@ -205,4 +205,5 @@ def _read_live_curves(folder: str) -> dict[str, dict[int, float]]:
     if storage.exists(storage.join(folder, METRICS)):
         return {}
     standing, progress = read_standing(folder), read_progress(folder)
-    return progress.curves if standing and standing.running and progress else {}
+    # A stopped training repeats the steps after its checkpoint. Without a checkpoint, these are all it has.
+    return progress.curves if standing and (standing.running or not standing.step) and progress else {}
