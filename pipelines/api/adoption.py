@@ -8,9 +8,11 @@ from dataclasses import replace
 from typing import Any
 
 from nextscale.assets.execution.sources import report_drops
+from nextscale.assets.graph import job_assets
 from nextscale.assets.home.incomplete_outputs import is_incomplete
 from nextscale.assets.home.locate import Locator
 from nextscale.assets.home.project import Project
+from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import Drops
 from nextscale.assets.planner.plan import materialize_stale
 from nextscale.assets.planner.status import FILES_CHANGED
@@ -20,7 +22,7 @@ from nextscale.jobs.common.fingerprints.places import as_compared
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.pipelines.workspace.home import Workspace, resume, was_begun
 from nextscale.pipelines.workspace.models.current import follow_recipe, make_current
-from nextscale.pipelines.workspace.models.experiments import mark_experiment
+from nextscale.pipelines.workspace.models.experiments import mark_experiment, mark_unevaluated
 from nextscale.pipelines.workspace.models.resolve import stored_models
 from nextscale.pipelines.workspace.models.stored_model import StoredModel
 from nextscale.pipelines.workspace.recipes.drafting import adopt_recipe
@@ -101,6 +103,23 @@ def mark_trainings(project: Project, drops: Drops) -> Project:
     def watch(asset: str, partition: str | None) -> Reporter:
         if asset.startswith("training/"):
             mark_experiment(project.home, Locator(project, drops).place(asset).folder)
+        return project.watch(asset, partition) if project.watch else SilentReporter()
+
+    return replace(project, watch=watch)
+
+
+def record_evaluation_choices(project: Project, drops: Drops, selected: Sequence[JobAsset]) -> Project:
+    """Return a project that records, when a training starts, whether the run leaves out its evaluations.
+
+    `selected` has the run's assets. `nextscale continue` follows the recorded choice.
+    """
+
+    def watch(asset: str, partition: str | None) -> Reporter:
+        if asset.startswith("training/"):
+            prefix = f"evaluation/{asset.removeprefix('training/')}/"
+            evaluations = [one.key for one in job_assets(project.recipe) if one.key.startswith(prefix)]
+            skips = bool(evaluations) and not any(one.key in evaluations for one in selected)
+            mark_unevaluated(project.home, Locator(project, drops).place(asset).folder, skips)
         return project.watch(asset, partition) if project.watch else SilentReporter()
 
     return replace(project, watch=watch)

@@ -33,7 +33,12 @@ from nextscale.infra.plugins.trust import renew_trust
 from nextscale.infra.system.terminal_text import printable
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.variants_section import BASELINE
-from nextscale.pipelines.api.adoption import mark_trainings, record_finished_outputs, require_experiment_base
+from nextscale.pipelines.api.adoption import (
+    mark_trainings,
+    record_evaluation_choices,
+    record_finished_outputs,
+    require_experiment_base,
+)
 from nextscale.pipelines.api.announcements import (
     describe_unused_sources,
     print_reuse_report,
@@ -284,6 +289,8 @@ def _build(
         project = replace(share_listings(project, needed, shared.listings), settled=shared.folders)
         drops = find_drops(project, instance)
         project = mark_trainings(project, drops) if shared.adopts == "never" else project
+        is_launch = shared.adopts != "at_start"
+        project = record_evaluation_choices(project, drops, chosen) if is_launch else project
         if shared.adopts == "never" or not is_own:
             project = mark_trial_assets(project, resume(workspace.home).recipe)
         project = label.attach(project, drops, chosen) if label else project

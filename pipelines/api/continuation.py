@@ -25,6 +25,7 @@ from nextscale.pipelines.api.build import RunResult, SharedData, build, build_ex
 from nextscale.pipelines.workspace.data.data_differences import compare_data
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.models.current import find_recipes_model
+from nextscale.pipelines.workspace.models.experiments import skips_evaluation
 from nextscale.pipelines.workspace.models.model_data import find_packed_data
 from nextscale.pipelines.workspace.models.resolve import stored_models
 from nextscale.pipelines.workspace.models.retrain import (
@@ -77,7 +78,7 @@ def continue_model(model: StoredModel, more: int, experiment: bool = False, adop
         model, more = before, more or model.length - before.length
     data = SharedData()
     workspace = _fit_to_data(model, more, data)
-    home, selection = workspace.home, selection_of(workspace.recipe, model.stage)
+    home, selection = workspace.home, selection_of(workspace.recipe, model.stage, not skips_evaluation(model))
     if experiment or adopt:
         archived = draft_with_fit(home, archive_recipe(workspace), [])
         return build_experiment(archived, selection, None, None, adopt, data)

@@ -58,3 +58,16 @@ launch?.addEventListener("sent", () => {
   document.querySelector("#plan").textContent = "Added to the queue.";
   document.querySelector("#activity").scrollIntoView({ block: "nearest" });
 });
+
+// Each stage's form is a page of its own. The fields that belong to no stage go along to the next page.
+const DRAFT = "launch-draft";
+document.querySelector("#launch-stages")?.addEventListener("click", ({ target }) => {
+  if (target.closest("a")) sessionStorage.setItem(DRAFT, new URLSearchParams(new FormData(launch)));
+});
+if (launch && sessionStorage.getItem(DRAFT)) {
+  const draft = new URLSearchParams(sessionStorage.getItem(DRAFT));
+  sessionStorage.removeItem(DRAFT);
+  for (const name of ["name", "note"]) launch.elements.namedItem(name).value = draft.get(name);
+  for (const box of launch.querySelectorAll("[type=checkbox]")) box.checked = draft.has(box.name);
+  isTouched = true;
+}

@@ -6,18 +6,19 @@ from collections.abc import Iterator, Sequence
 from typing import Annotated
 
 from fastapi import APIRouter, HTTPException, Query, Response
-from fastapi.responses import StreamingResponse
+from fastapi.responses import RedirectResponse, StreamingResponse
 
 from nextscale.infra.errors import UserError, one_line
 from nextscale.infra.files import storage
 from nextscale.pipelines.pages.common.chart_lock import CHART_LOCK
 from nextscale.pipelines.pages.common.home_models import find_home_model, open_for_request
-from nextscale.pipelines.pages.site import Here, Site
+from nextscale.pipelines.pages.site import Here, Site, link
 from nextscale.pipelines.pages.training.charts import describe_comparison
 from nextscale.pipelines.pages.training.compare_families import Models, link_image, read_evaluating
 from nextscale.pipelines.pages.training.launch_request import LaunchRequest
 from nextscale.pipelines.workspace.models import family_comparison
 from nextscale.pipelines.workspace.models.comparison import Comparison, compare
+from nextscale.pipelines.workspace.models.current import find_current_model
 from nextscale.pipelines.workspace.models.resolve import stored_models
 from nextscale.pipelines.workspace.models.run_metrics import Curve
 from nextscale.pipelines.workspace.models.series import read_series
@@ -56,6 +57,19 @@ def variants(site: Here, models: Models = ()) -> Response:
         yield end
 
     return StreamingResponse(send(), media_type="text/html")
+
+
+@routes.get("/variants/ticked")
+def compare_ticked(site: Here, models: Models = ()) -> Response:
+    """Redirect to the comparison of some models, with the current or else the oldest one as the baseline.
+
+    A browser sends the ticked models in the order of their table, which starts with the newest.
+    """
+    workspace = open_for_request(site.home.look())
+    current = find_current_model(stored_models(workspace))
+    found = [find_home_model(workspace, name, finished=False) for name in models]
+    found.sort(key=lambda one: (current is None or one.name != current.name, one.date))
+    return RedirectResponse(link("/variants", model=[one.name for one in found]), 303)
 
 
 def _render_comparison(site: Site, models: tuple[str, ...], requests: Sequence[LaunchRequest]) -> Response:

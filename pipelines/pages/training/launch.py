@@ -26,7 +26,7 @@ from nextscale.pipelines.pages.training.launch_form import read_sweep
 from nextscale.pipelines.pages.training.launch_request import Hyperparameters, LaunchRequest
 from nextscale.pipelines.workspace.home import Workspace, resume
 from nextscale.pipelines.workspace.models.current import find_current_model, make_current
-from nextscale.pipelines.workspace.models.experiments import is_experiment
+from nextscale.pipelines.workspace.models.experiments import is_experiment, skips_evaluation
 from nextscale.pipelines.workspace.models.resolve import stored_models
 from nextscale.pipelines.workspace.models.retrain import (
     archive_recipe,
@@ -69,10 +69,15 @@ def start_continuation(
     """Queue `nextscale continue`, to resume a stopped training or add steps to a finished one."""
     found = find_home_model(open_for_request(site.home.look()), model, finished=False)
     prepare_continuation(found, steps)  # Validate the request now, so that the page shows any error.
-    given, adopts = Hyperparameters(steps=steps or None), is_continued_for_project(found)
-    site.commands.queue.submit(
-        [LaunchRequest(action="continue", target=found.name, given=given, adopts=adopts)]
+    request = LaunchRequest(
+        action="continue",
+        target=found.name,
+        given=Hyperparameters(steps=steps or None),
+        adopts=is_continued_for_project(found),
+        evaluates=not skips_evaluation(found),
+        name="" if steps else found.label.name,  # Further steps make another model.
     )
+    site.commands.queue.submit([request])
     return RedirectResponse("/training", 303)
 
 

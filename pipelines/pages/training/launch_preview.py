@@ -7,13 +7,16 @@ from fastapi.responses import PlainTextResponse
 
 from nextscale.assets.graph import job_assets
 from nextscale.assets.selection import select
+from nextscale.pipelines.pages.common.home_models import open_for_request
 from nextscale.pipelines.pages.common.snapshot import Snapshot
 from nextscale.pipelines.pages.site import Here
 from nextscale.pipelines.pages.training.launch_form import Sweep, read_sweep
 from nextscale.pipelines.pages.training.launch_request import LaunchRequest
 from nextscale.pipelines.workspace.home import Workspace, resume
 from nextscale.pipelines.workspace.models.comparison import Variant
+from nextscale.pipelines.workspace.models.resolve import stored_models
 from nextscale.pipelines.workspace.models.retrain import selection_of
+from nextscale.pipelines.workspace.models.stored_model import StoredModel
 from nextscale.pipelines.workspace.pending_work import list_assets_to_build
 from nextscale.pipelines.workspace.recipes.variants import differences
 from nextscale.pipelines.workspace.work_estimate import duration, estimate_seconds
@@ -50,6 +53,8 @@ def plan(request: Request, site: Here, timed: bool = True) -> Response:
         changes=Variant(changes, [], {}).described,
         restarts=workspace.recipe.stages[stage].restarts,
         adopts=sweep.adopts,
+        existing=_find_existing(sweep, workspace, home),
+        note=sweep.note,
         reused=len(needed) - len(to_build),
         to_build=to_build,
         time=_describe_time(workspace, home, to_build) if timed else None,
@@ -63,6 +68,14 @@ def estimate_time(request: Request, site: Here) -> Response:
     sweep = read_sweep(resume(site.home.uri), home, request.query_params)
     workspace = sweep.apply(sweep.trials[0])
     return PlainTextResponse(_describe_time(workspace, home, _list_work(sweep, workspace)))
+
+
+def _find_existing(sweep: Sweep, workspace: Workspace, home: Snapshot) -> StoredModel | None:
+    """Return the model that a sweep's first training would reuse or resume. `workspace` has its recipe."""
+    if sweep.trials[0].given.start_from:  # The recipe lacks this value, so it leads to another model.
+        return None
+    folders = {one.folder for one in workspace.places() if one.asset.key == f"training/{sweep.stage}"}
+    return next((one for one in stored_models(open_for_request(home)) if one.place.folder in folders), None)
 
 
 def _list_work(sweep: Sweep, workspace: Workspace) -> list[str]:

@@ -1,6 +1,7 @@
 """Record which trainings were experiments, which run on top of the home's recipe without replacing it.
 
-Each such training has an empty file `recipes/experiments/<stage>/<fingerprint>` in the home.
+Each such training has an empty file `recipes/experiments/<stage>/<fingerprint>` in the home. If a
+launch has left out the evaluations, its training has such a file under `recipes/unevaluated/`.
 """
 
 from __future__ import annotations
@@ -12,12 +13,27 @@ from nextscale.pipelines.workspace.models.labels import run_of
 from nextscale.pipelines.workspace.models.ranking import find_best
 from nextscale.pipelines.workspace.models.stored_model import StoredModel
 
-_FOLDER = "recipes/experiments"
+_FOLDER, _UNEVALUATED = "recipes/experiments", "recipes/unevaluated"
 
 
 def mark_experiment(home: str, folder: str) -> None:
     """Record that an experiment has started the training in an output folder."""
     storage.publish_bytes(storage.join(home, _FOLDER, run_of(folder)), b"")
+
+
+def mark_unevaluated(home: str, folder: str, skips: bool) -> None:
+    """Record whether the launch that has started the training in an output folder skips its evaluations."""
+    uri = storage.join(home, _UNEVALUATED, run_of(folder))
+    if skips:
+        storage.publish_bytes(uri, b"")
+    else:
+        storage.remove(uri)
+
+
+def skips_evaluation(model: StoredModel) -> bool:
+    """Return whether a model's training is unfinished, and was last launched without its evaluations."""
+    uri = storage.join(model.workspace.home, _UNEVALUATED, run_of(model.place.folder))
+    return not model.place.manifest and storage.exists(uri)
 
 
 def is_experiment(model: StoredModel) -> bool:

@@ -1,5 +1,6 @@
 """A trial changes neither the recipe, nor the current model, nor what is stale, wherever it is launched."""
 
+import re
 import shutil
 from pathlib import Path
 
@@ -21,6 +22,7 @@ from nextscale.assets.execution import build as steps
 from nextscale.assets.planner.plan import statuses
 from nextscale.assets.planner.staleness_check import UP_TO_DATE, update_staleness_checks
 from nextscale.pipelines.build_definitions import build_definitions
+from nextscale.pipelines.pages.common.running_command import Told
 from nextscale.pipelines.project import project_from_environment
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.models.experiments import is_experiment
@@ -197,3 +199,59 @@ def test_a_quick_trial_is_compared_after_six_clicks(home, browser, serve_pages):
     press("[data-model^='later/'] [id^=compare-]")
     sees(browser, ["Compare", "last", name, "stages.later.steps"])
     assert nextscale.Project(home=home).current_model() == "last"
+
+
+def test_a_resumed_trial_keeps_its_name_and_skips_its_evaluation_as_it_was_launched(home, click):
+    begin(home, None, [*EVALUATED, S + "checkpoint_every=1"])
+    form = {"stage": "finetune", "steps": "2", "name": "quick", "skip_evaluation": "on"}
+    assert click("/training/launch", form) == [0]
+    folder = Path(find_stored("quick", home, None).place.folder)
+    for path in [*folder.iterdir(), folder / "checkpoints/step-00000002"]:  # A stop after step 1 leaves this.
+        if path.name != "checkpoints":
+            shutil.rmtree(path) if path.is_dir() else path.unlink()
+    with visit(home) as visitor:
+        visitor.post("/training/continue", data={"model": "quick"}).raise_for_status()
+        (request,) = visitor.site.commands.queue.read()
+        visitor.site.commands.queue.cancel(request.id)
+    assert click("/training/continue", {"model": "quick"}) == [0]
+    assert find_stored("quick", home, None).place.manifest
+    assert (Path(home, "evals/finetune").exists(), request.name, request.evaluates) == (False, "quick", False)
+
+
+def test_the_preview_names_the_model_that_has_the_settings_already(home):
+    with visit(home) as visitor:
+        form = {"stage": "finetune", "name": "again", "note": "new", "timed": False}
+        assert "<bdi>first</bdi></a>. That model keeps its own name," in visitor.read(
+            "/training/plan", **form
+        )
+        for change in ({"steps": 1}, {"start_from": "last"}):
+            assert "the settings of" not in visitor.read("/training/plan", **form, **change)
+
+
+def test_the_baseline_of_ticked_models_is_the_current_or_else_the_oldest(home, click):
+    assert click("/training/launch", {"stage": "finetune", "steps": "1", "name": "trial"}) == [0]
+    names = {one: find_stored(one, home, None).name for one in ("first", "last", "trial")}
+    with visit(home) as visitor:
+        (action,) = re.findall('<form action="(.*?)" id="compare"', visitor.read("/training"))
+        for ticked in (["trial", "first"], ["first", "last"]):
+            url = visitor.get(action, params={"model": [names[one] for one in ticked]}).url
+            assert url.params.get_list("model") == [names[one] for one in reversed(ticked)]
+
+
+def test_a_diverged_trial_gets_advice_that_the_form_can_take(home, in_process):
+    settings = [f"--set={S}{one}" for one in ("learning_rate=1e8", "steps=30", "checkpoint_every=30")]
+    done = in_process("run", "--experiment", "--name=wild", "--select=training/finetune", *settings)
+    advice = Told("nextscale run", done.stderr.strip(), done.returncode).last_line
+    assert advice.endswith("Launch it again with a lower learning rate")
+    with visit(home) as visitor:
+        assert "<bdi>wild</bdi>" in visitor.read("/training/all", words="failed")
+
+
+def test_a_typed_name_outlasts_the_choice_of_another_stage(home, browser, serve_pages):
+    browser.get(f"{serve_pages(home)}/training")
+    browser.find_element("name", "name").send_keys("mine", "\t", "a & b")
+    click_button(browser, "finetune", "[aria-label='Stage to launch'] a")
+    is_loaded = "return location.search.includes('finetune') && document.readyState === 'complete'"
+    wait_on_page(browser, lambda: browser.execute_script(is_loaded), "the other stage's form")
+    values = [browser.find_element("name", one).get_property("value") for one in ("stage", "name", "note")]
+    assert values == ["finetune", "mine", "a & b"]
