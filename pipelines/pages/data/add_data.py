@@ -6,6 +6,7 @@ comes from the server's own inspection.
 
 from __future__ import annotations
 
+import json
 import secrets
 import threading
 from collections import OrderedDict
@@ -165,7 +166,11 @@ def _find(site: Site, token: str) -> _Inspection:
 def _draft(site: Site, token: str, number: int, downloads: bool) -> Workspace:
     if not 0 <= number < len(offers := _find(site, token).offers) or offers[number].problem:
         raise HTTPException(404, "There is no such recipe.")
-    return draft_with_fit(site.home.uri, offers[number].recipe, offers[number].overrides, downloads=downloads)
+    # The schedule stays switched on under another recipe, so it must keep its time too.
+    times = resume(site.home.uri).recipe.nightly.model_dump(exclude_defaults=True)
+    kept = [f"nightly.{key}={json.dumps(value)}" for key, value in times.items() if offers[number].recipe]
+    overrides = [*offers[number].overrides, *kept]
+    return draft_with_fit(site.home.uri, offers[number].recipe, overrides, downloads=downloads)
 
 
 def _select_curation(workspace: Workspace) -> str:

@@ -20,7 +20,13 @@ def cards(site: Here, stage: str = "") -> Response:
     home = site.home.look()
     stages = [name for name in home.project.recipe.stages if _packs(home, name)]
     stage = stage if stage in stages else next(reversed(stages), "")
-    return site.page("cards", stages=stages, stage=stage, card=_as_html(home, stage) if stage else None)
+    return site.page(
+        "cards",
+        stages=stages,
+        stage=stage,
+        card=_as_html(home, stage) if stage else None,
+        has_packs=any(home.stages[f"packs/{name}"].outputs for name in home.project.recipe.stages),
+    )
 
 
 def _packs(home: Snapshot, stage: str) -> str | None:

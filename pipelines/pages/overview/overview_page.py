@@ -89,13 +89,18 @@ def overview(site: Here, seen: str = "") -> Response:
 
 
 def _find_current(home: Snapshot) -> dict[str, Any] | None:
-    """Return the name, title and number of steps of the current model, or None if there is none."""
+    """Return the current model's name, title, number of steps and staleness, or None if there is none."""
     # The Training page reports a damaged file of choices or labels, which must not hide the pipeline.
     with suppress(UserError):
         if model := find_current_model(stored_models(open_for_request(home))):
             assert model.place.manifest is not None
             steps = model.place.manifest.metadata.get("steps", 0)
-            return {"name": model.name, "title": model.title, "steps": steps}
+            return {
+                "name": model.name,
+                "title": model.title,
+                "steps": steps,
+                "is_stale": not model.stored.is_current,
+            }
     return None
 
 

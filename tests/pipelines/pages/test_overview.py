@@ -2,6 +2,7 @@
 
 import re
 import shutil
+from datetime import UTC, datetime
 from pathlib import Path
 
 import pyarrow as pa
@@ -17,7 +18,9 @@ from nextscale.infra.outputs.manifest import read_table, table_bytes
 from nextscale.jobs.common.training.reporting.run_files import METRICS
 from nextscale.jobs.ingest.sources.places import place_of
 from nextscale.pipelines.api.result_lines import describe_training
+from nextscale.pipelines.pages.overview.schedules import Trigger
 from nextscale.pipelines.pages.site import link
+from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.models.current import make_current
 from nextscale.pipelines.workspace.models.ranking import read_losses
 from nextscale.pipelines.workspace.models.resolve import find_stored
@@ -101,3 +104,28 @@ def test_stale_samples_are_shown_and_called_stale(setting, tmp_path, tmp_path_fa
         manifest.unlink()
         visitor.site.home.distrust()
         assert not addresses(visitor.read("/overview/samples"), attribute="src")
+
+
+@pytest.mark.integration
+def test_the_pages_agree_that_the_results_of_a_replaced_recipe_are_stale(
+    tmp_path, tmp_path_factory, monkeypatch, capfd
+):
+    home = OldProject(RELEASES[-1], tmp_path, tmp_path_factory, monkeypatch, capfd).home
+    with visit(home) as visitor:
+        stages = resume(str(home)).recipe.stages
+        begin(str(home), None, [f"stages.{one}.packing.held_out=0.01" for one in stages])
+        assert "The packs are stale" in visitor.read("/cards")
+        other = stages["pretrain"].model_dump_json(exclude_defaults=True)
+        removed = [f"stages.{one}=null" for one in stages]
+        begin(str(home), None, ["evaluation.stages=[]", f"stages.other={other}", *removed])
+        tile = visitor.read("/").partition('data-step="training"')[2].partition("</li>")[0]
+    assert ("badge stale" in tile, "current-model" in tile) == (True, True)
+
+
+@pytest.mark.integration
+def test_the_time_of_the_next_run_has_its_zone(tmp_path, monkeypatch):
+    moment = datetime(2030, 1, 1, tzinfo=UTC)
+    triggers = [Trigger("nightly", "Every day", moment, None, "")]
+    monkeypatch.setattr("nextscale.pipelines.pages.overview.overview_page.read_triggers", lambda *_: triggers)
+    with visit(begin(str(tmp_path), "demo", ["name=mine"]).home) as visitor:
+        assert re.search(f"Next run: <time.*? {moment.astimezone().tzname()}</time>", visitor.read("/"))

@@ -10,6 +10,7 @@ from tests.pipelines.pages.test_pages import Visitor, addresses, visit
 from bench.data.hearts_data import write_hearts
 from nextscale.pipelines.pages.settings.setting_fields import list_fields
 from nextscale.pipelines.pages.training.launch_form import fields_of, read_sweep
+from nextscale.pipelines.pages.training.launch_queue import LaunchQueue
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.recipes.drafting import begin
 
@@ -167,3 +168,15 @@ def test_the_downloaded_recipe_has_no_secrets_of_urls(tmp_path):
     assert "hunter2" in resume(home).recipe.vlm.base_url
     again = begin(str(tmp_path / "other"), str(tmp_path / "mine.yaml"))
     assert again.recipe.vlm.base_url == "https://a.test/v1?version=2"
+
+
+def test_the_nightly_time_outlasts_another_recipe(tmp_path, monkeypatch):
+    monkeypatch.setattr(LaunchQueue, "advance", lambda _: None)
+    write_hearts(tmp_path / "hearts")
+    home = begin(str(tmp_path / "home"), "demo", ["nightly={cron: 30 4 * * *, timezone: Asia/Tokyo}"]).home
+    with visit(home) as visitor:
+        before = read_recipe(visitor)
+        page = visitor.post("/start/inspect", data={"path": str(tmp_path / "hearts")}).text
+        visitor.post(addresses(page, "/start", "action")[1]).raise_for_status()
+        after = read_recipe(visitor)
+    assert (after.name, after.nightly) == ("folder", before.nightly)
