@@ -2,7 +2,8 @@
 
 Only the exports that the web UI has started can be downloaded. Beside each of them, a small file has the hash
 of the takedown list at that time. An export is refused once that list has changed, because any of its
-documents may have been made from a forgotten record.
+documents may have been made from a forgotten record. A second file says which records were chosen, and
+from which version of the dataset.
 """
 
 from __future__ import annotations
@@ -12,7 +13,7 @@ import re
 import shutil
 import zipfile
 from collections.abc import Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass
 from datetime import datetime
 from pathlib import Path
@@ -21,6 +22,7 @@ from typing import IO
 
 from fastapi import APIRouter, HTTPException, Response
 from fastapi.responses import StreamingResponse
+from pydantic import BaseModel, ValidationError
 
 from nextscale.infra.config.settings import dagster_home
 from nextscale.infra.errors import UserError
@@ -35,10 +37,24 @@ MAX_MEGABYTES = 500
 """The size of the largest export that can be downloaded, in units of 1,000,000 bytes."""
 
 _TIME_FORMAT, _TIME_PATTERN = "%Y%m%d-%H%M%S", r"\d{8}-\d{6}"
-_TAKEDOWNS = ".takedowns.txt"
+_TAKEDOWNS, _CONTENTS = ".takedowns.txt", ".contents.json"
 _CHUNK_BYTES = 1 << 20
 
 routes = APIRouter(prefix="/dataset")
+
+
+class ExportContents(BaseModel):
+    """The records that were chosen for an export."""
+
+    chosen: int
+    total: int
+    """The number of records that the dataset had."""
+    version: str
+    """A hash of the outputs that held the dataset."""
+
+    def store(self, folder: Path) -> None:
+        """Write this description beside an export's folder."""
+        storage.publish_bytes(f"{folder}{_CONTENTS}", self.model_dump_json().encode())
 
 
 @dataclass(frozen=True)
@@ -56,6 +72,13 @@ class StoredExport:
     def written(self) -> datetime:
         """The time at which the export was finished."""
         return datetime.fromtimestamp(self.folder.stat().st_mtime).astimezone()
+
+    @property
+    def contents(self) -> ExportContents | None:
+        """The records that were chosen for the export, or None if they are not recorded."""
+        with suppress(ValidationError):
+            return ExportContents.model_validate_json(storage.find_bytes(f"{self.folder}{_CONTENTS}") or b"")
+        return None
 
 
 def reserve_export(site: Site, family: str) -> Path:

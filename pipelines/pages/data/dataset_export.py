@@ -11,9 +11,15 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.families import SPECS, ExportedFamily
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import format_id
+from nextscale.infra.outputs.manifest import digest
 from nextscale.pipelines.datasets.choices import CROP_COLUMNS, Format, Images, list_exported_assets
 from nextscale.pipelines.pages.data.corrections import Selection, report_or_redirect
-from nextscale.pipelines.pages.data.dataset_download import MAX_MEGABYTES, find_latest_export, reserve_export
+from nextscale.pipelines.pages.data.dataset_download import (
+    MAX_MEGABYTES,
+    ExportContents,
+    find_latest_export,
+    reserve_export,
+)
 from nextscale.pipelines.pages.data.gallery_view import GalleryView
 from nextscale.pipelines.pages.data.shown_corrections import read_log_or_empty
 from nextscale.pipelines.pages.site import Here, Site, link
@@ -43,6 +49,7 @@ def status(request: Request, site: Here, family: ExportedFamily) -> Response:
         is_building=_is_building(site),
         export=command if is_shown else None,
         latest=find_latest_export(site, family),
+        version=_hash_dataset(view, ready),
         max_megabytes=MAX_MEGABYTES,
         unfinished=[key for key in keys if key not in ready],
         earlier_stage=None if view.stage.key in keys else view.stage.key,
@@ -71,8 +78,10 @@ def export(
     if (last := site.commands.read_exports().get(title)) and last.code is None:
         raise UserError("another export of this family is running", fix="Wait until it has finished")
     ids = None if scope == "all" else _list_ids(view, ready, selection if scope == "selection" else None)
-    out = str(reserve_export(site, family))
-    options = {"family": family, "format": form, "images": images, "out": out}
+    out, total = reserve_export(site, family), len(view.find_kept_ids(ready, None))
+    chosen = total if ids is None else len(ids)
+    ExportContents(chosen=chosen, total=total, version=_hash_dataset(view, ready)).store(out)
+    options = {"family": family, "format": form, "images": images, "out": str(out)}
     if ids is not None:
         options["records"] = f"{out}.records.txt"
         storage.publish_bytes(options["records"], "\n".join(ids).encode())
@@ -87,6 +96,11 @@ def _open_view(request: Request, site: Site, family: str) -> tuple[GalleryView, 
     stage = home.opening_stages.get(family) if "stage" not in query else None
     stage = stage or home.stage(query.get("stage", keys[0]))
     return GalleryView(site.catalogues, home, stage, read_log_or_empty(site), query), keys
+
+
+def _hash_dataset(view: GalleryView, keys: list[str]) -> str:
+    """Return a hash of the outputs of some assets, which changes whenever their documents do."""
+    return digest([made.content for key in keys for made in view.home.stage(key).outputs.values()])
 
 
 def _list_ids(view: GalleryView, keys: list[str], selection: str | None) -> list[str]:

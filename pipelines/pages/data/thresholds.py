@@ -28,6 +28,7 @@ from nextscale.assets.checks import ThresholdCheck
 from nextscale.infra.config.section import Section
 from nextscale.infra.errors import UserError
 from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import digest
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.pictures.thresholds import with_thresholds
 from nextscale.jobs.curate.rules import Rule, _score_rules, _with_bounds
@@ -35,8 +36,11 @@ from nextscale.jobs.curate.scores.settings import Bounds, score_key, score_name
 from nextscale.pipelines.pages.common.snapshot import Made, Snapshot, Stage
 from nextscale.pipelines.pages.data.catalogues import Catalogues, Record
 from nextscale.pipelines.pages.data.pictures import cards
+from nextscale.pipelines.pages.data.recounts import mark_ids
+from nextscale.pipelines.pages.data.shown_corrections import read_log_or_empty
 from nextscale.pipelines.pages.settings.setting_edits import describe_conflict
 from nextscale.pipelines.pages.site import Here, Site, link
+from nextscale.pipelines.workspace.data.dataset import DatasetCounts
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.recipes.drafting import adopt_recipe
 from nextscale.pipelines.workspace.recipes.recipe_changes import to_json
@@ -146,6 +150,8 @@ class Measured:
     output_N: npt.NDArray[np.int32]
     row_N: npt.NDArray[np.int32]
     """Each record's row in its catalogue. `output_N` has the index of the output with that catalogue."""
+    decided_N: Mask
+    """Whether a correction keeps or rejects each record, whatever the thresholds are."""
 
     def judge(self, limits: Section) -> tuple[Counter[str], Mask]:
         """Apply the limits, and return the number of rejections by reason and the mask of rejected records.
@@ -180,6 +186,8 @@ class Slider:
     rule: Rule
     limit: float | None
     whole: bool
+    is_optional: bool
+    """Whether the limit may be empty, which turns its rule off."""
     stops: list[float]
     heights: list[float]
     """The heights of the histogram's bars from 0 to 1, on a log scale so that the tails are visible."""
@@ -189,10 +197,11 @@ def slider(rule: Rule, values_N: Floats, limits: Section) -> Slider:
     """Build the slider and histogram for a rule, covering the full range of the records' values."""
     limit, info = getattr(limits, rule.setting), type(limits).model_fields[rule.setting]
     whole = int in (info.annotation, *get_args(info.annotation))
+    is_optional = type(None) in get_args(info.annotation)
     finite_N = values_N[np.isfinite(values_N)]
     low, high = (finite_N.min(), finite_N.max()) if len(finite_N) else (0.0, 1.0)
     if low == high:
-        return Slider(rule, limit, whole, [float(low)], [])
+        return Slider(rule, limit, whole, is_optional, [float(low)], [])
     # Measures such as sharpness span orders of magnitude and have their limits near the low end, so skewed
     # values get denser positions there.
     middle = np.median(finite_N[:: 1 + len(finite_N) // 10_000]) if len(finite_N) else high
@@ -202,9 +211,8 @@ def slider(rule: Rule, values_N: Floats, limits: Section) -> Slider:
     ends = {float(np.floor(low * 1000) / 1000), float(np.ceil(high * 1000) / 1000)}
     stops = sorted({value for value in inner if low < value < high} | ends | ({limit} - {None}))
     counts = np.histogram(finite_N, stops)[0]
-    return Slider(
-        rule, limit, whole, stops, (np.log1p(counts) / np.log1p(max(1, int(counts.max())))).tolist()
-    )
+    heights = np.log1p(counts) / np.log1p(max(1, int(counts.max())))
+    return Slider(rule, limit, whole, is_optional, stops, heights.tolist())
 
 
 @routes.get("")
@@ -247,14 +255,19 @@ def outcome(request: Request, site: Here, family: str, name: str, drop: str = ""
     after = limits.of(limits.change(home.project.recipe, request.query_params))
     measured = _load_measures(site, stage.chosen(drop), limits)
     reasons, rejected_N = measured.judge(after)
-    moved = {"dropped": rejected_N & ~measured.rejected_N, "back": ~rejected_N & measured.rejected_N}
+    moved_N = (rejected_N != measured.rejected_N) & ~measured.decided_N
+    moved = {"dropped": moved_N & rejected_N, "back": moved_N & ~rejected_N}
+    numbers = {way: int(chosen_N.sum()) for way, chosen_N in moved.items()}
     piece = limits.piece(before, after)
     return site.page(
         "outcome",
         stage=stage,
         last=sum((made.manifest.counts for made in measured.outputs), Counts()),
         reasons=reasons,
-        moved={way: int(chosen_N.sum()) for way, chosen_N in moved.items()},
+        moved=numbers,
+        dataset=_count_dataset(home, stage),
+        size_id=_name_size_element(request),
+        change=numbers["back"] - numbers["dropped"] if moved_N.any() else None,
         examples={
             way: cards(home, site.catalogues, measured.examples(site.catalogues, one))
             for way, one in moved.items()
@@ -274,11 +287,14 @@ def recount(request: Request, site: Here, family: str, name: str, drop: str = ""
     if not stage.asset.only_decides:
         raise HTTPException(404, f"{stage.key} writes documents, so its counts cannot be previewed.")
     outputs = stage.chosen(drop)
-    found = site.recounts.ask(home, limits.change(home.project.recipe, request.query_params), outputs)
+    recipe = limits.change(home.project.recipe, request.query_params)
+    found = site.recounts.ask(home, recipe, outputs, _list_decided(site, limits))
     made = {asset.key: [home.find(asset.key, one.partition) for one in outputs] for asset in found.assets}
     return site.page(
         "recount",
         recount=found,
+        dataset=_count_dataset(home, stage),
+        size_id=_name_size_element(request),
         last={key: sum((one.manifest.counts for one in ones if one), Counts()) for key, ones in made.items()},
         ruled={(stage.key, rule.reason) for rule in limits.rules},
         again=f"/thresholds/{stage.key}/recount?{request.url.query}",
@@ -317,13 +333,36 @@ def _find(site: Site, family: str, name: str) -> tuple[Snapshot, Stage, Limits]:
     return home, stage, limits
 
 
+def _count_dataset(home: Snapshot, stage: Stage) -> DatasetCounts | None:
+    """Return the counts of the dataset that a stage filters.
+
+    Return None if the dataset has no documents yet, or if they are made from the stage's records, as pairs
+    are from images.
+    """
+    dataset = home.datasets[str(stage.family)]
+    built = dataset.find_built({key for key, one in home.stages.items() if one.outputs})
+    is_own = any(stage.key in flow.stages for flow in dataset.flows)
+    return home.dataset_counts.get(dataset.family) if built and is_own else None
+
+
+def _name_size_element(request: Request) -> str:
+    """Return the id of the headline's size. It depends on the limits, so a late recount cannot change it."""
+    return f"size-{digest(request.query_params.multi_items())[:8]}"
+
+
+def _list_decided(site: Site, limits: Limits) -> frozenset[int]:
+    """Return the sample ids of the family's records that a correction keeps or rejects."""
+    corrections = read_log_or_empty(site).wanted.get(limits.path[1], {})
+    return frozenset(id_ for id_, one in corrections.items() if one.decision)
+
+
 def _load_measures(site: Site, outputs: tuple[Made, ...], limits: Limits) -> Measured:
     home, family = site.home.last_look(), limits.path[1]
     with _measuring:  # Without the lock, concurrent requests would each read the same catalogues.
         try:
             stored = (home.stages[score_key(family, name)].outputs for name in limits.scores)
             scores = tuple(tuple(one[made.partition] for made in outputs) for one in stored)
-            return _measure(site.catalogues, outputs, limits.rules, scores)
+            return _measure(site.catalogues, outputs, limits.rules, _list_decided(site, limits), scores)
         except KeyError as error:
             key = outputs[0].asset.key
             raise UserError(
@@ -336,16 +375,17 @@ def _measure(
     catalogues: Catalogues,
     outputs: tuple[Made, ...],
     rules: tuple[Rule, ...],
+    decided: frozenset[int],
     scores: tuple[tuple[Made, ...], ...] = (),
 ) -> Measured:
     """Read the values that each rule tests from the catalogues of the outputs.
 
     `scores` has the outputs of each plug-in score, because a score without a limit is not in the stage's own
-    catalogue.
+    catalogue. `decided` has the sample ids of the records that a correction keeps or rejects.
     """
     reasons = pa.array([rule.reason for rule in rules])
     unread = _WIDE_COLUMNS - {rule.measure for rule in rules} - ({"source"} if scores else set())
-    kinds = (bool, np.int32, np.int32, *[float] * len(rules))
+    kinds = (bool, np.int32, np.int32, bool, *[float] * len(rules))
     parts: list[list[npt.NDArray[Any]]] = [[np.empty(0, kind) for kind in kinds]]
     for number, made in enumerate(outputs):
         start, own = 0, [_score_of(catalogues, one[number]) for one in scores]
@@ -363,11 +403,12 @@ def _measure(
                 table = table.append_column(name, score[name].take(rows_there))
             places = [np.full(len(table), number, np.int32), table["row"].to_numpy()]
             rejected = pc.is_in(table["reason"], reasons).to_numpy()
+            arrays = (rejected, *places, mark_ids(table, decided), *(rule.values(table) for rule in rules))
             # Copy the arrays, because Arrow cannot free a block of memory while a view into it exists.
-            parts.append([one.copy() for one in (rejected, *places, *(rule.values(table) for rule in rules))])
+            parts.append([one.copy() for one in arrays])
         pa.default_memory_pool().release_unused()
-    rejected_N, output_N, row_N, *values = map(np.concatenate, zip(*parts, strict=True))
-    return Measured(outputs, dict(zip(rules, values, strict=True)), rejected_N, output_N, row_N)
+    rejected_N, output_N, row_N, decided_N, *values = map(np.concatenate, zip(*parts, strict=True))
+    return Measured(outputs, dict(zip(rules, values, strict=True)), rejected_N, output_N, row_N, decided_N)
 
 
 def _score_of(catalogues: Catalogues, made: Made) -> pa.Table:
