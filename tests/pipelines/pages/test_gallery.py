@@ -236,6 +236,8 @@ def test_the_selection_replace_and_export_follow_the_view(user, project):
     (action,) = read_corrections(project.home).actions
     assert [one.name for one in action.records.values()] == [*CATS[1:3], DOGS[3]]
 
+    user.press("u")  # An export refuses to leave out a pending correction.
+    assert list_actions(project) == []
     user.click("#show-export")
     sees(user.browser, ["These 5", "All 10", "Originals"])
     click(user.browser, "Export the dataset")

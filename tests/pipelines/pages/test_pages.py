@@ -156,13 +156,13 @@ def test_a_copy_looks_most_like_its_original(visitor: Visitor, stage: str) -> No
 
 
 def test_a_record_leads_to_its_packs_and_checkpoints(visitor: Visitor) -> None:
-    (record,) = addresses(visitor.read("/data/t2i/captioned", source="p04.png"), "/record/")
+    (record,) = addresses(visitor.read("/data/t2i/captioned", source="p05.png"), "/record/")
     way = visitor.read(addresses(visitor.read(record), "/way/", "hx-get")[0])
     boxes = {
         re.sub("/<wbr>[0-9a-f]{8}|<.*?>", "", title): (html.unescape(key), json.loads(inputs))
         for key, inputs, title in re.findall(r"data-key=\"(.*?)\" data-inputs='(.*?)'>\s*<h4>(.*?)</h4>", way)
     }
-    path = ["p04.png", "t2i", "packs/first", "first", "second"]
+    path = ["p05.png", "t2i", "packs/first", "first", "second"]
     assert all(boxes[start][0] in boxes[end][1] for start, end in pairwise(path))
     assert boxes["first"][0] not in boxes["packs/first"][1]
 
