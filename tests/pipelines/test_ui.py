@@ -116,7 +116,7 @@ def test_dagster_shows_a_picture_at_once_and_leads_to_our_page(
 
 def test_our_link_leaves_the_launchpads_button_free(browser: webdriver.Chrome, server: str) -> None:
     overlaps = """
-        const button = [...document.querySelectorAll('button')].find(one => /Launch Run/i.test(one.innerText));
+        const button = [...document.querySelectorAll('button')].find(b => /Launch Run/i.test(b.innerText));
         if (!button) return null;
         const link = document.querySelector('#nextscale-link');
         const [a, b] = [button, link].map(one => one.getBoundingClientRect());
