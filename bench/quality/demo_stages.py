@@ -26,7 +26,7 @@ VARIANTS = {
 
 
 def main() -> None:
-    """Run every variant in the home, and record its accuracies and the seconds of its new outputs."""
+    """Run every variant in the home, and record its accuracies and its warnings."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("home")
     home = parser.parse_args().home
@@ -37,9 +37,6 @@ def main() -> None:
         (tasks,) = (one["tasks"] for key, one in made["figures"].items() if key.endswith("/tasks"))
         figures[name] = {
             "accuracy": {one["task"]: round(one["after"], 3) for one in tasks},
-            "seconds": {
-                one["asset"]: round(one["seconds"], 1) for one in made["assets"] if not one["reused"]
-            },
             "warnings": made["warnings"],
         }
         write_result("demo-stages", figures, PACKAGES)  # A later failure must not lose the finished variants.

@@ -40,7 +40,8 @@ FROM_SCRATCH = [
     "tokenizer.semantic={steps: 150, batch_size: 64, learning_rate: 4e-3, threads: 2, side: 32}",
     "tokenizer.pixel={steps: 800, learning_rate: 1e-3, warmup_steps: 20}",
     "tokenizer.joint={steps: 200, learning_rate: 5e-4, warmup_steps: 20}",
-    "tokenizer.decoder={steps: 400, learning_rate: 1e-3, warmup_steps: 20}",
+    # Only the videos show a shape away from the centre.
+    "tokenizer.decoder={steps: 400, learning_rate: 1e-3, warmup_steps: 20, extra_families: [video]}",
 ]
 """The overrides that make the demo train its own image tokenizer, for `--from-scratch`."""
 

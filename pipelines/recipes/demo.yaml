@@ -107,7 +107,7 @@ model:
   context_mode: final   # an input image takes one position for each cell of its finest grid
 
 # The paper's training stages, scaled down. Each stage starts from the weights of the one before. The section `fit`
-# at the end leaves out the trainings that gain nothing here.
+# at the end leaves out the trainings that bring no clear gain here.
 stages:
   alignment:            # trains only the weights for images: connector, embeddings, output rows
     level: demo
@@ -200,9 +200,9 @@ fit:
     no_alignment:       # it protects a pretrained language model, and this model has none
       assumes: [stages.alignment]
       values: {stages.alignment: null}
-    no_continued:       # one drawn shape is no more aesthetic than another
+    no_continued:       # these shapes do not differ in their aesthetics
       assumes: [stages.continued]
       values: {stages.continued: null, curation.t2i.embedding: null}
-    no_grpo:            # it gains nothing on the tests
+    no_grpo:            # the model already gets nearly all of its prompts right
       assumes: [reinforcement]
       values: {reinforcement: null}
