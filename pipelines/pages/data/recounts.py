@@ -160,7 +160,7 @@ def _count_change(home: Snapshot, recount: Recount, specs: Sequence[JobSpec[Any]
         if not recount.decided:
             return kept
         table = read_table(storage.join(folder, CATALOGUE), ["sample_id", "status"])
-        return kept - table.filter(mark_ids(table, recount.decided))["status"].to_pylist().count("kept")
+        return int(kept - table.filter(mark_ids(table, recount.decided))["status"].to_pylist().count("kept"))
 
     return sum(
         count_kept(spec.output) - count_kept(made.folder)
