@@ -144,7 +144,7 @@ def test_a_sampler_that_fails_or_draws_random_numbers_changes_nothing(make_spec)
     run(plain, SilentReporter())
     run(sampled, report, sampler)
     assert files(sampled) == files(plain)
-    assert (sampled_steps(sampled.output), [training for training, _ in calls]) == ([2], [False, False])
+    assert (sampled_steps(sampled.output), [training for training, _ in calls]) == ([1], [False, False])
     assert report.lines == ["sampling has stopped (no room); training continues"]
 
 

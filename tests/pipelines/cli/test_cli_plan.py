@@ -10,6 +10,7 @@ import pytest
 import torch
 from PIL import Image
 from tests.published import DINOV2
+from tests.shipped_recipes import ALL_FAMILIES
 
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
@@ -228,7 +229,9 @@ def test_a_card_is_assumed_to_reach_two_fifths_of_its_peak_in_its_own_precision(
 def test_sampling_in_passes_adds_forward_calls_to_each_image():
     def generation(passes):
         sources = [f"sources.{family}.count=1" for family in ("t2i", "edit", "video")]
-        works = recipe_work(draft("unused", "demo", [*sources, f"model.passes={passes}"]).recipe, Rates())
+        works = recipe_work(
+            draft("unused", ALL_FAMILIES, [*sources, f"model.passes={passes}"]).recipe, Rates()
+        )
         return next(work for work in works if work.step.job == "evaluate.run")
 
     plain, work = generation(1), generation(16)

@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 from tests.jobs.train.test_train_base import other_text as other_text
 from tests.jobs.train.test_train_base import tokenizers as tokenizers
+from tests.shipped_recipes import ALL_FAMILIES
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.notices import Notice
@@ -25,7 +26,7 @@ BUILTIN = find_weights("builtin/")
 
 def checked(recipe, *overrides):
     """The warnings about a recipe."""
-    read = read_recipe(str(list_shipped_files()[recipe]), list(overrides))
+    read = read_recipe(str(list_shipped_files().get(recipe, recipe)), list(overrides))
     with warnings.catch_warnings(record=True) as caught:
         warnings.simplefilter("always", Notice)
         check_starts(read)
@@ -53,7 +54,7 @@ def test_misfits_are_found_before_anything_trains(tokenizers, other_text, tmp_pa
         f"{start}={tmp_path}/nothing": rf"^{start}: .*nothing: no such folder",
         f"{start}=builtin/joint": rf"^{start}: builtin/joint is no transformer",
         f"{start}={cut.parent}": "model.safetensors is incomplete",
-        f"tokenizer.pretrained={tokenizers['shuffled']}": "Set tokenizer.pretrained to scenes-v2$",
+        f"tokenizer.pretrained={tokenizers['shuffled']}": "Set tokenizer.pretrained to builtin$",
         f"tokenizer.joint.start_from={tokenizers['shuffled']}": "a different image tokenizer",
         "tokenizer.preset=photo": "a different image tokenizer",
         f"model.text_tokenizer={other_text}": "a different text tokenizer",
@@ -62,7 +63,7 @@ def test_misfits_are_found_before_anything_trains(tokenizers, other_text, tmp_pa
     }
     for override, message in refused.items():
         with pytest.raises(UserError, match=message):
-            checked("demo", override)
+            checked(ALL_FAMILIES, override)
 
 
 def test_defaults_that_differ_from_the_model_are_warned_of():
