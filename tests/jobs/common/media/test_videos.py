@@ -443,7 +443,8 @@ def test_a_file_that_cannot_be_read_has_a_reason(kind: str, tmp_path: Path) -> N
         Video(file)
     assert found.value.reason == reason
     assert found.value.detail
-    assert psutil.Process().num_fds() == before
+    assert file.closed
+    assert psutil.Process().num_fds() <= before  # The garbage collector may close files of other tests.
 
 
 def test_limits_are_checked_before_decoding() -> None:
