@@ -19,9 +19,8 @@ from nextscale.jobs.sample_data.scenes import checks, one_shape
 from nextscale.jobs.sample_data.scenes.albums import UNNAMED
 from nextscale.jobs.sample_data.scenes.claims import parse_claims
 from nextscale.jobs.sample_data.scenes.draw import draw
-from nextscale.jobs.sample_data.scenes.edit_checks import check_edit
 from nextscale.jobs.sample_data.scenes.one_shape import LOOKS, get_look
-from nextscale.jobs.sample_data.scenes.tasks import Example, Task
+from nextscale.jobs.sample_data.scenes.tasks import Example, Task, build_edit_example
 from nextscale.jobs.sample_data.scenes.truth import truth_of
 from nextscale.jobs.sample_data.scenes.videos import write_story
 from nextscale.jobs.sample_data.scenes.world import BACKGROUNDS, COLORS, KINDS, Scene, random_for
@@ -46,13 +45,8 @@ def make_descriptions(seed: int, count: int) -> list[Example]:
 
 def make_edits(task: EditTask, seed: int, count: int) -> list[Example]:
     """Return images, each with an instruction that names only the shape's new colour or new kind."""
-    examples = []
-    for scene, rng in _sample_scenes(task, seed, count):
-        edit = one_shape.build_edit(scene, task, rng)
-        before = edit.picture_before(SIZE)
-        check = partial(check_edit, before, edit.instruction, edit.picture_after(SIZE), edit.truth)
-        examples.append(Example([before, edit.instruction], check))
-    return examples
+    edits = (one_shape.build_edit(scene, task, rng) for scene, rng in _sample_scenes(task, seed, count))
+    return [build_edit_example(edit, SIZE) for edit in edits]
 
 
 def make_subjects(seed: int, count: int) -> list[Example]:

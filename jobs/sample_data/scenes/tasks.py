@@ -22,6 +22,7 @@ from nextscale.jobs.sample_data.scenes.captions import phrase
 from nextscale.jobs.sample_data.scenes.checks import Parts
 from nextscale.jobs.sample_data.scenes.draw import draw
 from nextscale.jobs.sample_data.scenes.edit_checks import check_edit
+from nextscale.jobs.sample_data.scenes.editing.edit import SceneEdit
 from nextscale.jobs.sample_data.scenes.edits import draw_edit
 from nextscale.jobs.sample_data.scenes.oracle import SceneOracle
 from nextscale.jobs.sample_data.scenes.prompts import random_prompts
@@ -88,12 +89,14 @@ def make_descriptions(seed: int, count: int) -> list[Example]:
 def make_edits(task: EditTask, seed: int, count: int) -> list[Example]:
     """Return edits of one kind. Scenes that do not allow such an edit are skipped."""
     edits = (draw_edit(sample_scene(seed, n), task, random_for(task, seed, n)) for n in itertools.count())
-    examples = []
-    for edit in itertools.islice(filter(None, edits), count):
-        before = edit.picture_before(SIZE)
-        check = partial(check_edit, before, edit.instruction, edit.picture_after(SIZE), edit.truth)
-        examples.append(Example([before, edit.instruction], check))
-    return examples
+    return [build_edit_example(edit, SIZE) for edit in itertools.islice(filter(None, edits), count)]
+
+
+def build_edit_example(edit: SceneEdit, size: int) -> Example:
+    """Build the test of one edit, with images of `size` pixels per side."""
+    before = edit.picture_before(size)
+    check = partial(check_edit, before, edit.instruction, edit.picture_after(size), edit.truth)
+    return Example([before, edit.instruction], check)
 
 
 def make_subjects(seed: int, count: int) -> list[Example]:
