@@ -1,6 +1,7 @@
 """docs/guide/web-ui.md in a real browser. Everything that is clicked must be in bold on that page."""
 
 import re
+import time
 from types import SimpleNamespace
 
 import dagster as dg
@@ -126,7 +127,8 @@ class Visit:
         assert "packs/finetune" not in self.not_fresh()
         assert "training/finetune" in self.not_fresh()
         self.browser.get(self.address)
-        sees(self.browser, ["stale", "40 images → 40 kept", ", success.", ":30. Last run: none."])
+        next_run = f":30 {time.strftime('%Z')}. Last run: none."
+        sees(self.browser, ["stale", "40 images → 40 kept", ", success.", next_run])
         resize(self.browser, 900)
         self.find(".record-row img")
         self.find(".samples img")
