@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 from nextscale.assets.home.history.recipes import CURRENT
 from nextscale.assets.home.home_file import HomeFile, read_home_file
@@ -20,11 +20,7 @@ from nextscale.jobs.common.fingerprints.baseline import KeptDefaults, list_chang
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.includes import SHIPPED, find_whole_include, parse_recipe
 from nextscale.pipelines.migrate.recipe_formats import convert_recipe
-from nextscale.pipelines.workspace.home import Workspace, open_home, resume
-
-if TYPE_CHECKING:
-    from nextscale.assets.job_asset import JobAsset
-    from nextscale.assets.partitions import Drops
+from nextscale.pipelines.workspace.home import Workspace, open_home
 
 DEMO_RECIPE = str(Path(__file__).parent / "recipes" / "demo.yaml")
 
@@ -63,8 +59,9 @@ def project_from_environment() -> Project:
     """Load the project whose home and recipe are named by NEXTSCALE_HOME and NEXTSCALE_RECIPE."""
     path = os.environ.get(RECIPE_VARIABLE) or DEMO_RECIPE
     if _is_stored(path):
-        recipe = load_recipe()
-        return Project(recipe, resolve_home(), change_stages=_change_stages, start_training=_start_training)
+        from nextscale.pipelines.api.launchpad import prepare_step
+
+        return Project(load_recipe(), resolve_home(), prepare_step=prepare_step)
     if not find_whole_include(_read(path), path) and (recipe := load_recipe()).fit is None:
         return Project(recipe, resolve_home())
     from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
@@ -77,32 +74,3 @@ def _store(workspace: Workspace) -> Iterator[None]:
     """Store a recipe before a step, so that its fit stays the same when the images or the machine change."""
     workspace.keep_recipe()
     yield
-
-
-def _change_stages(changes: Mapping[str, Mapping[str, Any]], stores: bool) -> Recipe:
-    from nextscale.pipelines.workspace.models.retrain import overrides_of
-    from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
-
-    recipe = load_recipe()
-    overrides = [one for stage, given in changes.items() for one in overrides_of(recipe, stage, given)]
-    workspace = draft_with_fit(None, None, overrides)
-    if stores:
-        workspace.keep_recipe()
-    return workspace.recipe
-
-
-def _start_training(
-    project: Project, drops: Drops, asset: JobAsset, name: str | None, note: str | None
-) -> Project:
-    """Label a training from the launchpad. A trial is marked as such, and the current model is held."""
-    from nextscale.pipelines.api.adoption import mark_trainings
-    from nextscale.pipelines.api.launch_label import LaunchLabel
-    from nextscale.pipelines.workspace.models.current import hold_current_model
-    from nextscale.pipelines.workspace.models.resolve import stored_models
-
-    if asset.key in project.trial_assets:
-        hold_current_model(stored_models(resume(project.home)))
-        project = mark_trainings(project, drops)
-    # The step's inputs are finished, so the label can be stored now, also for an output that is reused.
-    LaunchLabel(name, note).store(project, drops, [asset], asset.key)
-    return project

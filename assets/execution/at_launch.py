@@ -1,23 +1,19 @@
 """This module defines the settings that users can enter in Dagster's launchpad when they start a training.
 
-Runtime settings are not part of any fingerprint, and apply to one run only. Hyperparameters make the run a
-trial, which leaves the home's recipe and its current model as they are. With `adopt`, they are saved in the
-recipe once their training has succeeded, so a launch that fails or is cancelled changes nothing.
+Runtime settings are not part of any fingerprint, and apply to one run only. Hyperparameters change the
+recipe of the run, which `Project.prepare_step` resolves.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from dataclasses import replace
 from typing import Any
 
 import dagster as dg
 from pydantic import ValidationError
 
 from nextscale.assets.execution.launch_numbers import NUMBER, WHOLE_NUMBER, config_type
-from nextscale.assets.home.locate import find_drops
 from nextscale.assets.home.project import Project
-from nextscale.assets.home.trials import mark_trial_assets
 from nextscale.assets.job_asset import JobAsset
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
@@ -78,69 +74,15 @@ def form(asset: JobAsset, recipe: Recipe, hyperparameters: bool = False) -> dg.F
     return dg.Field(fields | _TRIAL_FIELDS, description=_WITH_HYPERPARAMETERS)
 
 
-def apply_launch_hyperparameters(project: Project, run_config: Mapping[str, Any]) -> Project:
-    """Return the project with the hyperparameters in a run's config. The home's recipe stays as it is.
-
-    Every step of the run must call this, so that all steps use the same recipe.
-
-    Raises:
-        UserError: a value is not allowed.
-    """
-    if project.change_stages and (changes := _read_hyperparameters(project, run_config)):
-        launched = replace(project, recipe=project.change_stages(changes, False))
-        return launched if _is_adopted(project, run_config) else mark_trial_assets(launched, project.recipe)
-    return project
-
-
-def prepare_launched_training(
-    project: Project, asset: JobAsset, context: dg.AssetExecutionContext
-) -> Project:
-    """Store the name and note that a training got in the launchpad, and keep a trial from becoming current.
-
-    Raises:
-        UserError: the name or the note is not allowed.
-    """
-    config = _read_config(project, context.run.run_config, asset.key)
-    name, note, is_trial = config.get("name"), config.get("note"), asset.key in project.trial_assets
-    if not (project.start_training and asset.group == "training" and (name or note or is_trial)):
-        return project
-    if is_trial:
-        context.log.info(
-            "This is a trial, so the home's recipe and its current model stay as they are. To take over its "
-            "settings, use `Adopt` on the Training page, or launch it with `adopt: true`."
-        )
-    return project.start_training(project, find_drops(project, context.instance), asset, name, note)
-
-
-def store_launch_hyperparameters(project: Project, run_config: Mapping[str, Any], finished: str) -> None:
-    """Save a run's hyperparameters in the home's recipe, if the run has `adopt` and has trained them all.
-
-    Args:
-        finished: the key of the asset that has just been built.
-    """
-    changes = _read_hyperparameters(project, run_config) if _is_adopted(project, run_config) else {}
-    if project.change_stages and changes and finished == f"training/{list(changes)[-1]}":
-        project.change_stages(changes, True)
-
-
-def _is_adopted(project: Project, run_config: Mapping[str, Any]) -> bool:
-    configs = (_read_config(project, run_config, f"training/{stage}") for stage in project.recipe.stages)
-    return any(config.get("adopt") for config in configs)
-
-
-def _read_config(project: Project, run_config: Mapping[str, Any], key: str) -> Mapping[str, Any]:
-    """Return what the user has entered for the step of an asset."""
-    step = project.namespace.key(key).to_python_identifier()
+def read_config(project: Project, run_config: Mapping[str, Any], stage: str) -> Mapping[str, Any]:
+    """Return what the user has entered in the launchpad for the training of a stage."""
+    step = project.namespace.key(f"training/{stage}").to_python_identifier()
     return run_config.get("ops", {}).get(step, {}).get("config") or {}
 
 
-def _read_hyperparameters(project: Project, run_config: Mapping[str, Any]) -> dict[str, dict[str, Any]]:
-    changes = {}
-    for stage in project.recipe.stages:
-        config = _read_config(project, run_config, f"training/{stage}")
-        if given := {key: _convert(key, config[key]) for key in _HYPERPARAMETERS if key in config}:
-            changes[stage] = given
-    return changes
+def read_hyperparameters(config: Mapping[str, Any]) -> dict[str, Any]:
+    """Return the hyperparameters among the launchpad's entries for one training."""
+    return {key: _convert(key, config[key]) for key in _HYPERPARAMETERS if key in config}
 
 
 def _convert(key: str, value: Any) -> Any:

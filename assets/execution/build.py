@@ -20,10 +20,7 @@ import dagster as dg
 
 from nextscale.assets.checks import Check, Verdict
 from nextscale.assets.execution.at_launch import (
-    apply_launch_hyperparameters,
     form,
-    prepare_launched_training,
-    store_launch_hyperparameters,
     with_given,
 )
 from nextscale.assets.execution.before_training import (
@@ -36,12 +33,11 @@ from nextscale.assets.execution.canceling import mark_canceling
 from nextscale.assets.execution.check_results import convert_verdicts, repeat_checks
 from nextscale.assets.execution.cpu_fallback import apply_fallback, fall_back_to_cpus
 from nextscale.assets.execution.early_drops import find_awaited_output
-from nextscale.assets.execution.gpu_setup import check_gpu_setup_of, check_gpu_use_of
-from nextscale.assets.execution.memory_check import check_gpus_of, check_main_memory_of, fit_spec_to_gpus
+from nextscale.assets.execution.memory_check import fit_spec_to_gpus
 from nextscale.assets.execution.metadata import output_metadata, page_description
-from nextscale.assets.execution.model_check import check_models_of
-from nextscale.assets.execution.plugin_check import check_plugins_of, require_trusted_plugins
+from nextscale.assets.execution.plugin_check import require_trusted_plugins
 from nextscale.assets.execution.pools import has_raised_gpu_limit, pool_of
+from nextscale.assets.execution.preflight import check_needs
 from nextscale.assets.execution.reporter import DagsterReporter
 from nextscale.assets.execution.request_limits import lock_services
 from nextscale.assets.execution.run_slots import decides_on_worker, runs_beside_others, uses_cluster
@@ -86,7 +82,7 @@ from nextscale.infra.config.settings import dagster_home
 from nextscale.infra.errors import StoppedError, UserError
 from nextscale.infra.files import storage
 from nextscale.infra.files.full_disk import explain_full_disk
-from nextscale.infra.job import Job, JobSpec, Resources
+from nextscale.infra.job import Job, JobSpec
 from nextscale.infra.launching.launch import submission_id
 from nextscale.infra.launching.on_worker import run_on_worker
 from nextscale.infra.outputs.manifest import Manifest, digest, find_manifest
@@ -143,7 +139,7 @@ def _build_asset(asset: JobAsset, assets: Mapping[str, JobAsset], project: Proje
         deps.append(dg.AssetDep(names.key(key), partition_mapping=dagster_mapping(own, partitioning)))
 
     description = page_description(asset.key, asset.description) if project.has_pages else asset.description
-    settings = form(asset, project.recipe, project.change_stages is not None)
+    settings = form(asset, project.recipe, project.prepare_step is not None)
     output = dg.AssetOut(
         key=names.key(asset.key),
         group_name=names.name(asset.group),
@@ -179,14 +175,11 @@ def _build_asset(asset: JobAsset, assets: Mapping[str, JobAsset], project: Proje
                 yield from repeat_checks(asset, project, context)
                 return
             with explain_full_disk(project.home), project.around_step():
-                launched, own = apply_launch_hyperparameters(project, context.run.run_config), asset
-                if launched is not project:
-                    own = next(one for one in job_assets(launched.recipe) if one.key == asset.key)
-                launched = pin_listings_of_run(launched, context.instance, context.run)
-                launched = prepare_launched_training(launched, own, context)
+                launched, own = pin_listings_of_run(project, context.instance, context.run), asset
+                if project.prepare_step:
+                    launched = project.prepare_step(launched, asset, context)
+                    own = next((one for one in job_assets(launched.recipe) if one.key == asset.key), asset)
                 result = _materialize(replace(own, checks=asset.checks), launched, context)
-                if launched is not project and (result.tags or {}).get(CHECKS_TAG) == "passed":
-                    store_launch_hyperparameters(project, context.run.run_config, asset.key)
             yield result
         except StoppedError as stop:
             # After a `Failure`, Dagster would go on with the run's other steps.
@@ -362,10 +355,14 @@ def _build_output(
     report = DagsterReporter(context, watch, observes=is_own)
     refuse_repeat(project, place)
     project.launcher.require_ready(project.home, bool(asset.resources.gpus))
-    resources = _list_resources_of_run(project, context)
+    # The steps of a run share the Ray that the first step starts.
+    resources = (one.resources for one in _list_assets_of_run(project, context))
     with fall_back_to_cpus(project.recipe, resources, partial(_warn_once, context)):
-        if asset.is_training and not project.models_checked:
-            _check_remaining_steps(asset, project, context, report)
+        if asset.is_training and not project.needs_checked:
+            # Otherwise a run from Dagster could train for days before a later step finds a wrong model.
+            remaining = dropwhile(lambda one: one.key != asset.key, _list_assets_of_run(project, context))
+            for line in check_needs(project, list(remaining), but=asset):
+                report.log(line)
         job, spec = _prepare_job(place, project, context, report)
         if asset.key in project.rebuild:
             retire_adopted(project.home, asset.key)
@@ -375,10 +372,10 @@ def _build_output(
             return _launch_job(partial(launch, job), apply_fallback(spec), project, context.instance, report)
 
 
-def _list_resources_of_run(project: Project, context: dg.AssetExecutionContext) -> Iterator[Resources]:
-    """Yield the resources of all steps of a Dagster run, which share the Ray that the first step starts."""
+def _list_assets_of_run(project: Project, context: dg.AssetExecutionContext) -> list[JobAsset]:
+    """Return the assets of all steps of a Dagster run, upstream first."""
     keys = context.job_def.asset_layer.selected_asset_keys
-    yield from (one.resources for one in job_assets(project.recipe) if project.namespace.key(one.key) in keys)
+    return [one for one in job_assets(project.recipe) if project.namespace.key(one.key) in keys]
 
 
 def _warn_of_code_edits(
@@ -402,28 +399,6 @@ def _take_turn_with_gpus(
         return nullcontext()
     on_wait = partial(log, "another training or evaluation is running; waiting for it to finish")
     return in_turn(_locate_locks(project, instance) / "gpus", on_wait)
-
-
-def _check_remaining_steps(
-    asset: JobAsset, project: Project, context: dg.AssetExecutionContext, report: Reporter
-) -> None:
-    """Check the GPUs, models and plug-ins of a training and of all later steps of its run.
-
-    Otherwise a run from the UI could train for days before a later step finds a wrong model or plug-in.
-    """
-    keys = context.job_def.asset_layer.selected_asset_keys
-    assets = list(dropwhile(lambda one: one.key != asset.key, job_assets(project.recipe)))
-    remaining = [one for one in assets if project.namespace.key(one.key) in keys]
-    for line in check_gpu_setup_of(project, remaining):
-        report.log(line)
-    for line in check_gpu_use_of(project, remaining):
-        report.log(f"warning: {line}")
-    check_main_memory_of(project, remaining)
-    check_models_of(project, remaining, runs=True)
-    check_plugins_of(project, remaining)
-    # `_prepare_job` checks the training's own memory, with the settings that were given at launch.
-    for line in check_gpus_of(project, remaining, but=asset):
-        report.log(line)
 
 
 def _prepare_job(

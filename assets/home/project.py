@@ -16,7 +16,6 @@ from nextscale.assets.home.home_file import HomeFile, read_home_file
 from nextscale.assets.home.reviews import merge_reviews
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.namespace import UNPREFIXED, Namespace
-from nextscale.assets.partitions import Drops
 from nextscale.assets.stage_result import StageResult
 from nextscale.infra.files import storage
 from nextscale.infra.launching.launch import InProcessLauncher, Launcher, RayJobsLauncher
@@ -43,8 +42,8 @@ class Project:
     watch: Watch | None = None
     rebuild: frozenset[str] = frozenset()
     """The keys of the assets whose outputs are rebuilt if older code built them, or if they are frozen."""
-    models_checked: bool = False
-    """Whether the caller has already checked the models of all assets that will be built."""
+    needs_checked: bool = False
+    """Whether the caller has already passed all assets that will be built to `check_needs`."""
     namespace: Namespace = UNPREFIXED
     """The prefix for the names of the project's assets, jobs and pools in Dagster."""
     has_pages: bool = True
@@ -54,18 +53,13 @@ class Project:
 
     It prepares the home and the process if no nextscale command has done so.
     """
-    change_stages: Callable[[Mapping[str, Mapping[str, Any]], bool], Recipe] | None = None
-    """A function that returns the home's recipe with new hyperparameters by stage, and stores it if told to.
+    prepare_step: Callable[[Project, JobAsset, Any], Project] | None = None
+    """A function that applies the launchpad's entries to the project, given a step's asset and its context.
 
-    It is None if the recipe is the user's own file.
+    It is None if the recipe is the user's own file. The launchpad then accepts no hyperparameters.
     """
     trial_assets: frozenset[str] = frozenset()
     """The keys of the assets in which the recipe is only a trial, and differs from the home's recipe."""
-    start_training: Callable[[Project, Drops, JobAsset, str | None, str | None], Project] | None = None
-    """A function that prepares the project for a training from the launchpad, with a name and a note.
-
-    It is set together with `change_stages`.
-    """
     on_result: Callable[[StageResult], None] | None = None
     """A callback for each output that a step has built or reused, called once the output's checks pass."""
     settled: Container[str] = ()

@@ -146,7 +146,7 @@ class ReadyRuns:
     def _definitions(self) -> dg.Definitions:
         """Dagster's definitions. They are built, and the home is prepared, only if an output is stale."""
         self._locator.forget()  # Somebody may have deleted the outputs whose locations are cached.
-        project = self._project
+        project = replace(self._project, prepare_step=None)  # These runs have no launchpad.
         if self._is_concurrent:  # Steps that overlap cannot each save and restore the state of the process.
             self._contexts.enter_context(project.around_step())
             project = replace(project, around_step=nullcontext)

@@ -4,25 +4,16 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-from dataclasses import replace
 from typing import Any
 
 from nextscale.assets.execution.sources import report_drops
-from nextscale.assets.graph import job_assets
 from nextscale.assets.home.incomplete_outputs import is_incomplete
-from nextscale.assets.home.locate import Locator
-from nextscale.assets.home.project import Project
-from nextscale.assets.job_asset import JobAsset
-from nextscale.assets.partitions import Drops
 from nextscale.assets.planner.plan import materialize_stale
 from nextscale.assets.planner.status import FILES_CHANGED
 from nextscale.infra.errors import UserError
-from nextscale.infra.reporter import Reporter, SilentReporter
-from nextscale.jobs.common.fingerprints.places import as_compared
 from nextscale.jobs.common.recipe import Recipe
-from nextscale.pipelines.workspace.home import Workspace, resume, was_begun
+from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.models.current import follow_recipe, make_current
-from nextscale.pipelines.workspace.models.experiments import mark_experiment, mark_unevaluated
 from nextscale.pipelines.workspace.models.resolve import stored_models
 from nextscale.pipelines.workspace.models.stored_model import StoredModel
 from nextscale.pipelines.workspace.recipes.drafting import adopt_recipe
@@ -82,47 +73,6 @@ def _make_adopted_current(model: StoredModel, models: Sequence[StoredModel]) -> 
         make_current(adopted)  # Its data has changed, so no recipe leads to it.
     else:
         follow_recipe(models)
-
-
-def require_experiment_base(workspace: Workspace, option: str) -> None:
-    """Raise a `UserError` about `option` if an experiment could not leave the home's recipe as it is."""
-    if not was_begun(workspace.home):
-        fix = "Run the recipe once without it, for example with --select t2i/captioned"
-        raise UserError("the home has no recipe to experiment on", option, fix)
-    own = resume(workspace.home).recipe.sources.given()
-    for family, source in workspace.recipe.sources.given().items():
-        # A home takes such a source for its own source after a move, and would list its files anew.
-        if own.get(family, source) != source and as_compared(own[family]) == as_compared(source):
-            what = f"cannot read sources.{family} from another place, because the home has one listing of it"
-            raise UserError(what, option, "Use another home, or leave out this option")
-
-
-def mark_trainings(project: Project, drops: Drops) -> Project:
-    """Return a project that marks each training as an experiment when its job starts."""
-
-    def watch(asset: str, partition: str | None) -> Reporter:
-        if asset.startswith("training/"):
-            mark_experiment(project.home, Locator(project, drops).place(asset).folder)
-        return project.watch(asset, partition) if project.watch else SilentReporter()
-
-    return replace(project, watch=watch)
-
-
-def record_evaluation_choices(project: Project, drops: Drops, selected: Sequence[JobAsset]) -> Project:
-    """Return a project that records, when a training starts, whether the run leaves out its evaluations.
-
-    `selected` has the run's assets. `nextscale continue` follows the recorded choice.
-    """
-
-    def watch(asset: str, partition: str | None) -> Reporter:
-        if asset.startswith("training/"):
-            prefix = f"evaluation/{asset.removeprefix('training/')}/"
-            evaluations = [one.key for one in job_assets(project.recipe) if one.key.startswith(prefix)]
-            skips = bool(evaluations) and not any(one.key in evaluations for one in selected)
-            mark_unevaluated(project.home, Locator(project, drops).place(asset).folder, skips)
-        return project.watch(asset, partition) if project.watch else SilentReporter()
-
-    return replace(project, watch=watch)
 
 
 def record_finished_outputs(workspace: Workspace, other: Recipe) -> None:

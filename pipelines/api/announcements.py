@@ -13,7 +13,6 @@ from typing import TYPE_CHECKING
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.dagster_records import InstanceRecords
 from nextscale.assets.home.history.judges import describe_judges
-from nextscale.assets.home.incomplete_outputs import is_incomplete
 from nextscale.assets.home.locate import Locator, find_drops
 from nextscale.assets.home.project import Project
 from nextscale.assets.planner.status import StageStatus, all_statuses
@@ -21,6 +20,7 @@ from nextscale.infra.errors import StoppedError
 from nextscale.infra.families import BUILT_FROM
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.pipelines.api.suggested_commands import command
+from nextscale.pipelines.workspace.pending_work import is_finished
 
 if TYPE_CHECKING:
     import dagster as dg
@@ -45,8 +45,8 @@ def print_reuse_report(
     outputs = [one for one in all_statuses(project, InstanceRecords(project, instance)) if one.asset in keys]
     for line in describe_training_caveats(project, outputs):
         print(line, file=sys.stderr)
-    reused = [one for one in outputs if _is_finished(project, one)]
-    left = [one for one in outputs if not _is_finished(project, one)]
+    reused = [one for one in outputs if is_finished(project, one)]
+    left = [one for one in outputs if not is_finished(project, one)]
     if project.rebuild and project.rebuild.isdisjoint(one.asset for one in left):
         print("nothing to rebuild: none of the selected assets was built by older code", file=sys.stderr)
     older = sum(one.state == "outdated" for one in reused)
@@ -125,11 +125,6 @@ def describe_training_caveats(project: Project, outputs: Sequence[StageStatus]) 
     for one in outputs:
         if one.asset == "training/rl":
             yield from describe_judges(project, one.folder)
-
-
-def _is_finished(project: Project, output: StageStatus) -> bool:
-    manifest = project.find_manifest(output.folder) if output.folder else None
-    return manifest is not None and not is_incomplete(manifest)
 
 
 def explain_stale_outputs(outputs: Sequence[StageStatus]) -> Iterator[str]:

@@ -1,4 +1,4 @@
-"""Run a recipe: build the selected assets that are missing or stale, with progress on stderr."""
+"""Run a request: build the selected assets that are missing or stale, with progress on stderr."""
 
 from __future__ import annotations
 
@@ -7,14 +7,9 @@ from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager, ExitStack, suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
-from typing import Literal
 
-from nextscale.assets.execution.cpu_check import check_cpu_precision
 from nextscale.assets.execution.cpu_fallback import fall_back_to_cpus
-from nextscale.assets.execution.gpu_setup import check_gpu_setup_of, check_gpu_use_of
-from nextscale.assets.execution.memory_check import check_gpus_of, check_main_memory_of
-from nextscale.assets.execution.model_check import check_models_of
-from nextscale.assets.execution.plugin_check import check_plugins_of
+from nextscale.assets.execution.preflight import check_needs
 from nextscale.assets.execution.sources import report_drops
 from nextscale.assets.graph import families_read, job_assets
 from nextscale.assets.home.history.code_edits import record_and_check_code
@@ -34,10 +29,7 @@ from nextscale.infra.system.terminal_text import printable
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.variants_section import BASELINE
 from nextscale.pipelines.api.adoption import (
-    mark_trainings,
-    record_evaluation_choices,
     record_finished_outputs,
-    require_experiment_base,
 )
 from nextscale.pipelines.api.announcements import (
     describe_unused_sources,
@@ -52,18 +44,17 @@ from nextscale.pipelines.api.first_samples import (
     print_samples,
     split_samples_first,
 )
-from nextscale.pipelines.api.launch_label import LaunchLabel
+from nextscale.pipelines.api.launch import Launch, check_request
 from nextscale.pipelines.api.result_lines import done_line
 from nextscale.pipelines.api.suggested_commands import command
 from nextscale.pipelines.api.views import View, make_view
 from nextscale.pipelines.workspace.data.correction_warnings import read_correction_warnings
 from nextscale.pipelines.workspace.disk_forecast import check_space_for_run
 from nextscale.pipelines.workspace.home import Workspace, resume
-from nextscale.pipelines.workspace.models.current import follow_recipe, hold_current_model
+from nextscale.pipelines.workspace.models.current import hold_current_model
 from nextscale.pipelines.workspace.models.resolve import stored_models
-from nextscale.pipelines.workspace.recipes.variants import Run, differences, runs_of
-
-Adoption = Literal["at_start", "on_success", "never"]
+from nextscale.pipelines.workspace.recipes.variants import Run, runs_of
+from nextscale.pipelines.workspace.run_request import RunRequest
 
 
 @dataclass
@@ -80,8 +71,6 @@ class SharedData:
 
     Later runs get them as `Project.settled`, and so reuse them even if they are incomplete.
     """
-    adopts: Adoption = "at_start"
-    """The moment at which the command's recipe becomes the home's."""
     printed: set[str] = field(default_factory=set)
     """The warnings about this machine that earlier runs have printed, and that later runs do not repeat."""
 
@@ -117,42 +106,47 @@ class RunResult:
             raise UserError("; ".join(self.broken), self.home, "This is a defect: please report it")
 
 
-def build(
-    workspace: Workspace,
-    select: str | None = None,
-    rebuild: str | None = None,
-    label: LaunchLabel | None = None,
-    adopts: Adoption = "at_start",
-    data: SharedData | None = None,
-) -> RunResult:
-    """Build the selected assets and their upstream assets. After a failure, finished outputs are kept.
+def run_request(workspace: Workspace, request: RunRequest, data: SharedData | None = None) -> RunResult:
+    """Check a request, and build its assets with a workspace's recipe. A failure keeps finished outputs.
 
     If the recipe has variants or several seeds, build the selection for every run, and return the outputs of
-    the first run. The last training of the first run gets the `label`. The recipe becomes the home's current
-    recipe only if `adopts` is `at_start`; `build_experiment` handles the other cases. Several
-    builds with one `data` see the same files, even if a source changes between them.
+    the first run. Several requests with one `data` see the same files, even if a source changes between them.
 
     Raises:
-        UserError: a run failed. A failure of any run but the first is raised only after all runs were tried.
+        UserError: a check refuses the request, or a run failed. A failure of any run but the first is raised
+            only after all runs were tried.
     """
-    workspace.require_final_fit()
+    launch, data = check_request(workspace, request), data or SharedData()
+    if request.adopts == "at_start":
+        return _build_runs(launch, data)
+    hold_current_model(stored_models(resume(workspace.home)))
+    try:
+        made = _build_runs(launch, data)
+        if request.adopts == "on_success":
+            launch.adopt_recipe(any(o.asset.startswith("training/") and not o.reused for o in made.outputs))
+        return replace(made, is_experiment=request.adopts == "never")
+    finally:
+        record_finished_outputs(resume(workspace.home), workspace.recipe)
+
+
+def _build_runs(launch: Launch, shared: SharedData) -> RunResult:
+    """Build a launch's assets with its own recipe, and then with each variant and further seed."""
+    workspace, request = launch.workspace, launch.request
     first, *others = runs_of(workspace.recipe, workspace.home)
-    shared = replace(data or SharedData(), adopts=adopts)
     if not others:
-        return _build(workspace, select, rebuild, shared, label=label)
-    _check_variants(workspace, others, select, shared)
+        return _build(launch, shared)
+    _check_variants(workspace, others, request.select, shared)
     print(f"run 1 of {len(others) + 1}: {first.title}", file=sys.stderr, flush=True)
-    made = _build(workspace, select, rebuild, shared, label=label)
+    made = _build(launch, shared)
     warnings, broken, failed = list(made.warnings), list(made.broken), []
     for number, run in enumerate(others, 2):
         print(f"run {number} of {len(others) + 1}: {run.title}", file=sys.stderr, flush=True)
-        chosen, again = (_keep_matching_terms(run.recipe, one) for one in (select, rebuild))
+        chosen, again = (keep_matching_terms(run.recipe, one) for one in (request.select, request.rebuild))
         if chosen == "":
             continue
         try:
-            result = _build(
-                Workspace(workspace.home, run.recipe), chosen, again or None, shared, is_own=False
-            )
+            own = RunRequest(select=chosen, rebuild=again or None, adopts=request.adopts)
+            result = _build(check_request(Workspace(workspace.home, run.recipe), own), shared, is_own=False)
         except StoppedError, DiskFullError:
             raise
         except UserError as error:  # A variant that diverges must not hold up the others.
@@ -163,7 +157,7 @@ def build(
         broken += result.broken
         made = replace(made, made_by_others=made.made_by_others + sum(not o.reused for o in result.outputs))
     # Dagster shows only the latest output of each asset, which must be that of the home's own recipe.
-    _build(workspace, select, None, shared)
+    _build(check_request(workspace, RunRequest(select=request.select, adopts=request.adopts)), shared)
     if failed:
         print(f"to compare the finished runs: {command(workspace.home, 'compare')}", file=sys.stderr)
         (run, why), count = failed[0], f"{len(failed)} of {len(others) + 1} runs failed"
@@ -171,47 +165,19 @@ def build(
     return replace(made, warnings=warnings, broken=broken)
 
 
-def build_experiment(
-    workspace: Workspace,
-    select: str | None,
-    rebuild: str | None,
-    label: LaunchLabel | None,
-    adopts: bool,
-    data: SharedData | None = None,
-) -> RunResult:
-    """Build like `build`, but leave the home's recipe as it is. With `adopts`, a success replaces it.
-
-    The adopted recipe's model becomes current, unless the build has changed no setting and trained nothing.
-
-    Raises:
-        UserError: `require_experiment_base` refuses the experiment, or the run failed.
-    """
-    require_experiment_base(workspace, "--adopt" if adopts else "--experiment")
-    hold_current_model(stored_models(before := resume(workspace.home)))
-    try:
-        made = build(workspace, select, rebuild, label, "on_success" if adopts else "never", data)
-        if adopts:
-            workspace.keep_recipe()
-            has_trained = any(one.asset.startswith("training/") and not one.reused for one in made.outputs)
-            if has_trained or differences(before.recipe, workspace.recipe):
-                follow_recipe(stored_models(workspace))
-        return replace(made, is_experiment=not adopts)
-    finally:
-        record_finished_outputs(resume(workspace.home), workspace.recipe)
-
-
 def _check_variants(
     workspace: Workspace, runs: Sequence[Run], select: str | None, shared: SharedData
 ) -> None:
     """Check the models and GPUs that the variants' unfinished assets need, before the baseline trains."""
     for recipe in {run.variant: run.recipe for run in runs if run.variant != BASELINE}.values():
-        if terms := _keep_matching_terms(recipe, select or "*"):
+        if terms := keep_matching_terms(recipe, select or "*"):
             variant = Workspace(workspace.home, recipe)
             done = {place.asset.key for place in variant.places() if place.manifest}
             chosen = selected(job_assets(recipe), terms, upstream=True)
             left = [one for one in chosen if one.key not in done]
             with _fall_back_to_cpus(recipe, left, shared):
-                _check_needs(variant.project(), left)
+                for line in check_needs(variant.project(), left):
+                    print(line, file=sys.stderr, flush=True)
 
 
 def _fall_back_to_cpus(
@@ -227,24 +193,7 @@ def _fall_back_to_cpus(
     return fall_back_to_cpus(recipe, (asset.resources for asset in assets), warn)
 
 
-def _check_needs(project: Project, assets: Sequence[JobAsset]) -> None:
-    """Raise an error if the assets need unavailable models, or GPUs that are unusable or too small."""
-    # Check this first, or a cluster without GPUs would get advice on GPU memory before it is rejected.
-    if assets:
-        project.launcher.require_ready(project.home, any(asset.resources.gpus for asset in assets))
-    # Check the GPUs before the models, which take minutes to download.
-    for line in check_gpu_setup_of(project, assets):
-        print(line, file=sys.stderr, flush=True)
-    for line in check_gpu_use_of(project, assets):
-        print(f"warning: {line}", file=sys.stderr, flush=True)
-    check_main_memory_of(project, assets)
-    for line in check_models_of(project, assets, runs=True):
-        print(f"warning: {line}", file=sys.stderr, flush=True)
-    for line in check_gpus_of(project, assets) + (check_cpu_precision(project.recipe) if assets else []):
-        print(line, file=sys.stderr, flush=True)
-
-
-def _keep_matching_terms(recipe: Recipe, selection: str | None) -> str | None:
+def keep_matching_terms(recipe: Recipe, selection: str | None) -> str | None:
     """Drop the terms of a selection that match no asset of the recipe: a variant may lack some assets."""
     if selection is None:
         return None
@@ -256,22 +205,11 @@ def _keep_matching_terms(recipe: Recipe, selection: str | None) -> str | None:
     return ",".join(terms)
 
 
-def _build(
-    workspace: Workspace,
-    select: str | None,
-    rebuild: str | None,
-    shared: SharedData,
-    is_own: bool = True,
-    label: LaunchLabel | None = None,
-) -> RunResult:
+def _build(launch: Launch, shared: SharedData, is_own: bool = True) -> RunResult:
     """Build the selected assets of a single recipe. `is_own` is false for variants and further seeds."""
-    assets = job_assets(workspace.recipe)
-    # An empty option, as from an unset shell variable, is an error and does not select everything.
-    select, rebuild = (None if one is None else one or "," for one in (select, rebuild))
-    chosen = selected(assets, select, upstream=True)
-    selection = ",".join(asset.key for asset in chosen)
-    needed = families_read(assets, chosen)
-    again = frozenset(one.key for one in selected(assets, rebuild, "--rebuild")) if rebuild else frozenset()
+    workspace, chosen, select = launch.workspace, launch.assets, launch.request.select
+    assets, selection = job_assets(workspace.recipe), ",".join(asset.key for asset in chosen)
+    needed, keeps_recipe = families_read(assets, chosen), is_own and launch.request.adopts == "at_start"
     named = [one.key for one in selected(assets, select.replace("+", ""))] if select else []
     results: list[StageResult] = []
     workspace.remember_outputs()
@@ -279,8 +217,7 @@ def _build(
         failed: list[str] = []
         project = replace(
             workspace.project(view.watch),
-            rebuild=again,
-            models_checked=True,
+            needs_checked=True,
             on_result=view.finish,
             on_failure=partial(_show_failure, view, failed),
         )
@@ -288,12 +225,8 @@ def _build(
         report_drops(project, instance, needed)
         project = replace(share_listings(project, needed, shared.listings), settled=shared.folders)
         drops = find_drops(project, instance)
-        project = mark_trainings(project, drops) if shared.adopts == "never" else project
-        is_launch = shared.adopts != "at_start"
-        project = record_evaluation_choices(project, drops, chosen) if is_launch else project
-        if shared.adopts == "never" or not is_own:
-            project = mark_trial_assets(project, resume(workspace.home).recipe)
-        project = label.attach(project, drops, chosen) if label else project
+        project = launch.prepare_project(project, drops)
+        project = project if is_own else mark_trial_assets(project, resume(workspace.home).recipe)
         view.show_phase("checking what the run needs")
         total, pending = print_reuse_report(project, instance, {asset.key for asset in chosen})
         view.position.expect(total, ((one.asset, one.partition) for one in pending))
@@ -301,14 +234,13 @@ def _build(
         to_make = [one for one in chosen if one.key in left]
         running.enter_context(_fall_back_to_cpus(project.recipe, to_make, shared))
         _start_lone_worker(project, to_make, drops)
-        _check_needs(project, to_make)
+        for line in check_needs(project, to_make):
+            print(line, file=sys.stderr, flush=True)
         # The recipe is stored only now, because one that cannot even start must not replace the home's.
-        if is_own and shared.adopts == "at_start":
+        if keeps_recipe:
             workspace.keep_recipe()
         # A run that reuses all outputs starts no job, which would renew the markers.
         renew_trust(project.recipe)
-        # This must follow `keep_recipe`, which marks the user's plug-ins as trusted.
-        check_plugins_of(project, to_make)
         _print_notes(
             workspace,
             warns=is_own and (workspace.layers is not None or any(one.group == "training" for one in chosen)),
@@ -316,7 +248,7 @@ def _build(
         for line in check_space_for_run(workspace, project, pending):
             print(printable(f"warning: {line}"), file=sys.stderr, flush=True)
         parts: Sequence[str | None] = [selection]
-        if first := is_own and shared.adopts == "at_start" and first_samples(workspace, chosen, left):
+        if first := keeps_recipe and first_samples(workspace, chosen, left):
             view.show_phase("estimating the time")
             print_forecast(workspace, chosen, left, first)
             parts = split_samples_first(chosen, first)
@@ -331,8 +263,8 @@ def _build(
             view.position.finish(result.asset, result.partition)
             results.append(result)
             shared.folders.add(result.folder)
-            if label and result.reused:  # No job has started, so none has stored the label.
-                label.store(project, drops, chosen, result.asset)
+            if result.reused:  # No job has started, so none has stored the label.
+                launch.store_label(project, drops, result.asset)
             if result.asset == first:
                 print_samples(workspace, result, results)
             # A run with nothing to build checks only empty outputs, to avoid reading the other catalogues.

@@ -21,11 +21,12 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.infra.system.terminal_text import printable
 from nextscale.jobs.common.training.checkpoints.files import folder_of, read_receipt
-from nextscale.pipelines.api.build import RunResult, SharedData, build, build_experiment
+from nextscale.pipelines.api.build import RunResult, SharedData, keep_matching_terms, run_request
 from nextscale.pipelines.workspace.data.data_differences import compare_data
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.models.current import find_recipes_model
-from nextscale.pipelines.workspace.models.experiments import skips_evaluation
+from nextscale.pipelines.workspace.models.experiments import is_experiment
+from nextscale.pipelines.workspace.models.labels import run_of
 from nextscale.pipelines.workspace.models.model_data import find_packed_data
 from nextscale.pipelines.workspace.models.resolve import stored_models
 from nextscale.pipelines.workspace.models.retrain import (
@@ -34,12 +35,12 @@ from nextscale.pipelines.workspace.models.retrain import (
     extend_stage,
     find_own_recipe,
     prepare_continuation,
-    selection_of,
 )
 from nextscale.pipelines.workspace.models.stored_model import StoredModel
 from nextscale.pipelines.workspace.recipes.drafting import adopt_recipe
 from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 from nextscale.pipelines.workspace.recipes.variants import runs_of
+from nextscale.pipelines.workspace.run_request import RunRequest, choose_adoption, read_request, select_stage
 
 
 def find_last_own_model(workspace: Workspace) -> StoredModel | None:
@@ -67,23 +68,36 @@ def find_last_own_model(workspace: Workspace) -> StoredModel | None:
 def continue_model(model: StoredModel, more: int, experiment: bool = False, adopt: bool = False) -> RunResult:
     """Finish a model's training and extend it by `more` steps, and print what has changed in its data.
 
-    `experiment` and `adopt` mean the same as for `Project.run`.
+    An unfinished training repeats the request that has started it. `experiment` and `adopt` mean the same as
+    for `Project.run`, and override that request.
 
     Raises:
         UserError: the training cannot go on from the model's weights. The home then keeps its recipe.
     """
+    request = _find_request(model)
     if not (model.place.manifest or model.steps) and len(phases := model.phases()) > 1:
         # A continuation that was killed while it wrote its first checkpoint begins again.
         before = replace(phases[-2], step=())
         model, more = before, more or model.length - before.length
     data = SharedData()
     workspace = _fit_to_data(model, more, data)
-    home, selection = workspace.home, selection_of(workspace.recipe, model.stage, not skips_evaluation(model))
-    if experiment or adopt:
-        archived = draft_with_fit(home, archive_recipe(workspace), [])
-        return build_experiment(archived, selection, None, None, adopt, data)
-    adopt_recipe(home, workspace.recipe, "nextscale continue")
-    return build(draft_with_fit(home, None, []), selection, data=data)
+    home, recipe = workspace.home, workspace.recipe
+    adopts = choose_adoption(experiment, adopt, request.adopts)
+    # `_fit_to_data` has settled the inputs. To rebuild one of them now would train from step 1.
+    choices = {"select": keep_matching_terms(recipe, request.select), "rebuild": None, "adopts": adopts}
+    if adopts == "at_start":
+        adopt_recipe(home, recipe, "nextscale continue")
+    resolved = draft_with_fit(home, None if adopts == "at_start" else archive_recipe(workspace), [])
+    return run_request(resolved, request.model_copy(update=choices), data)
+
+
+def _find_request(model: StoredModel) -> RunRequest:
+    """Return the stored request of an unfinished training, or else a request for a model's stage."""
+    stored = None if model.place.manifest else read_request(model.workspace.home, run_of(model.place.folder))
+    if stored is None:
+        return RunRequest(select=select_stage(find_own_recipe(model), model.stage))
+    is_adopted = stored.adopts == "never" and not is_experiment(model)
+    return stored.model_copy(update={"adopts": "at_start"}) if is_adopted else stored
 
 
 def _fit_to_data(model: StoredModel, more: int, data: SharedData) -> Workspace:
@@ -149,7 +163,7 @@ def _build_data(workspace: Workspace, keys: Sequence[str], data: SharedData) -> 
     assets = {one.key: one for one in job_assets(workspace.recipe)}
     inputs = {name for key in keys for name in assets[key].inputs} & assets.keys()
     if wanted := sorted(name for name in inputs if not assets[name].area.startswith("checkpoints/")):
-        build_experiment(workspace, ",".join(wanted), None, None, False, data).require_whole()
+        run_request(workspace, RunRequest(select=",".join(wanted), adopts="never"), data).require_whole()
 
 
 def _require_same_tokenizer(model: StoredModel, workspace: Workspace, data: SharedData) -> None:

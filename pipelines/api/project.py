@@ -147,11 +147,8 @@ class Project:
 
         with make_view() as view:
             view.show_phase("preparing the run")
-            from nextscale.pipelines.api.build import (  # Importing Dagster takes seconds.
-                build,
-                build_experiment,
-            )
-            from nextscale.pipelines.api.launch_label import LaunchLabel
+            from nextscale.pipelines.api.build import run_request  # Importing Dagster takes seconds.
+            from nextscale.pipelines.workspace.run_request import RunRequest, choose_adoption
 
             workspace = draft_with_fit(
                 self.home,
@@ -162,12 +159,14 @@ class Project:
                 unset=self._unset,
                 explains=True,
             )
-        return (partial(build_experiment, adopts=adopt) if experiment or adopt else build)(
-            _keep_semantic_if_selected(workspace, _join_selection(select)),
-            _join_selection(select),
-            _join_selection(rebuild),
-            LaunchLabel(name, note),
+        request = RunRequest(
+            select=_join_selection(select),
+            rebuild=_join_selection(rebuild),
+            name=name or "",
+            note=note or "",
+            adopts=choose_adoption(experiment, adopt),
         )
+        return run_request(_keep_semantic_if_selected(workspace, request.select), request)
 
     def status(self) -> list[StageStatus]:
         """Return the status of every output of the recipe, upstream first.

@@ -33,6 +33,9 @@ def continue_training(
     with the new number of steps, becomes the home's current recipe. The original model is kept. If the
     command is interrupted after a checkpoint, run it again without `--steps`.
 
+    A stopped training goes on as it was launched: with the same `--select`, `--name`, `--note`,
+    `--experiment` and `--adopt`.
+
     If the data has changed, the command packs it as it is now, lists the changes, and goes on with it. It
     never trains from step 1: if it cannot go on, it says why.
 

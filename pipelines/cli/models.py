@@ -37,8 +37,7 @@ def models(home: HomeOption = None, as_json: JsonOption = False) -> None:
     from nextscale.pipelines.api.console import make_console, start_table
     from nextscale.pipelines.workspace.home import resume, was_begun
     from nextscale.pipelines.workspace.models.current import find_current_model
-    from nextscale.pipelines.workspace.models.experiments import list_experiment_runs
-    from nextscale.pipelines.workspace.models.labels import run_of
+    from nextscale.pipelines.workspace.models.experiments import is_experiment
     from nextscale.pipelines.workspace.models.ranking import find_best
     from nextscale.pipelines.workspace.models.resolve import stored_models
 
@@ -50,11 +49,9 @@ def models(home: HomeOption = None, as_json: JsonOption = False) -> None:
     found = stored_models(workspace)
     best = find_best(found)
     current = find_current_model(found)
-    tried = list_experiment_runs(workspace.home)
     rows: list[dict[str, Any]] = [
         _describe(model)
-        | {"best": model.place.folder in best, "current": model is current}
-        | {"trial": not model.stored.is_current and run_of(model.place.folder) in tried}
+        | {"best": model.place.folder in best, "current": model is current, "trial": is_experiment(model)}
         for model in found
     ]
     if as_json:

@@ -16,6 +16,7 @@ from nextscale.pipelines.migrate.corrections import complete_corrections
 from nextscale.pipelines.migrate.first_release import adopt_first_outputs
 from nextscale.pipelines.migrate.stored_recipes import convert_stored_recipes
 from nextscale.pipelines.migrate.unsafe_defaults import replace_unsafe_defaults
+from nextscale.pipelines.workspace.run_request import RunRequest, select_stage, store_request
 
 _MAX_SAFE_PARAMETERS = 500_000_000
 """The number of trained parameters above which release 0.1.1 could skip some packs of each step."""
@@ -43,7 +44,16 @@ def _leave_first_format(home: str) -> tuple[home_file.HomeFile, list[str]]:
     project = Project(stored.current, home)
     drops = drops_of_home(project, {family: [] for family in FAMILIES})
     remember(project, drops)
+    _convert_experiment_marks(project)
     return stored.file, list(_warn_of_lost_packs(project, drops))
+
+
+def _convert_experiment_marks(project: Project) -> None:
+    """Store a trial's request for each empty file with which releases 0.5.0 to 0.8.0 marked an experiment."""
+    for file in storage.list_files(storage.join(project.home, "recipes/experiments")):
+        stage, fingerprint = file.uri.split("/")[-2:]
+        selection = select_stage(project.recipe, stage) or f"training/{stage}"
+        store_request(project.home, f"{stage}/{fingerprint}", RunRequest(select=selection, adopts="never"))
 
 
 def _warn_of_lost_packs(project: Project, drops: Drops) -> Iterator[str]:

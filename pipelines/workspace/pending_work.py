@@ -1,10 +1,13 @@
-"""List the assets that an action will build. Every preview of an action asks this module."""
+"""List the assets that an action will build. A run and every preview of an action ask this module."""
 
 from __future__ import annotations
 
 from collections.abc import Collection
 
 from nextscale.assets.graph import job_assets
+from nextscale.assets.home.incomplete_outputs import is_incomplete
+from nextscale.assets.home.project import Project
+from nextscale.assets.planner.status import StageStatus
 from nextscale.assets.selection import select
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.pipelines.workspace.home import Workspace
@@ -27,10 +30,12 @@ def list_assets_to_build(
         recipe: the recipe whose assets are selected, if the action adds assets. Default: the workspace's.
     """
     project = workspace.project()
-    left = {
-        one.asset
-        for one in workspace.statuses()
-        if not (one.is_usable or (one.folder and project.find_manifest(one.folder)))
-    }
+    left = {one.asset for one in workspace.statuses() if not is_finished(project, one)}
     needed = select(job_assets(recipe or workspace.recipe), selection, upstream=True)
     return [one.key for one in needed if one.key in left or one.key in changed]
+
+
+def is_finished(project: Project, output: StageStatus) -> bool:
+    """Return whether a run reuses an output, because its job has ended with nothing left to do."""
+    manifest = project.find_manifest(output.folder) if output.folder else None
+    return manifest is not None and not is_incomplete(manifest)

@@ -24,10 +24,11 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.hardware import gpu_setup, machines
 from nextscale.infra.hardware.machines import Gpu, Machine
 from nextscale.infra.launching.launch import InProcessLauncher, RayJobsLauncher
-from nextscale.pipelines.api.build import build
+from nextscale.pipelines.api.build import run_request
 from nextscale.pipelines.cli.main import app
 from nextscale.pipelines.workspace.recipes.drafting import draft
 from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
+from nextscale.pipelines.workspace.run_request import RunRequest
 
 CARD = Gpu(name="RTX 4090", gib=24, capability=(8, 9))
 PASCAL = Gpu(name="GTX 1080", gib=8, capability=(6, 1), has_kernels=False)
@@ -147,7 +148,10 @@ def test_a_gpu_that_is_too_old_for_triton_may_still_extract_tokens(machine, chec
 def test_a_run_names_all_faults_before_it_makes_anything(machine, tmp_path):
     machine(gpus=[], driver="550.54.15", gcc=None, headers=False)
     with pytest.raises(UserError, match=r"too old.*C compiler.*Python\.h"):
-        build(draft(str(tmp_path), "folder", ["device=cuda", "sources.t2i={kind: scenes, count: 4}"]))
+        run_request(
+            draft(str(tmp_path), "folder", ["device=cuda", "sources.t2i={kind: scenes, count: 4}"]),
+            RunRequest(),
+        )
     assert not (tmp_path / "curated").exists()
 
 

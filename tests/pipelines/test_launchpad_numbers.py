@@ -1,13 +1,12 @@
 """Every number in a launchpad may have an exponent, although Dagster's YAML reader makes that a string."""
 
-from dataclasses import replace
-
 import dagster as dg
 import pytest
 from dagster_shared.yaml_utils import load_run_config_yaml
 
-from nextscale.assets.execution.at_launch import apply_launch_hyperparameters
+from nextscale.assets.execution.at_launch import read_config, read_hyperparameters
 from nextscale.assets.home.project import Project
+from nextscale.pipelines.api.launchpad import prepare_step
 from nextscale.pipelines.build_definitions import build_definitions
 from nextscale.pipelines.project import load_recipe
 
@@ -17,7 +16,7 @@ JOBS = {"training__sft": "train_sft", "training__rl": "train_rl", "simulate": "c
 @pytest.fixture(scope="module")
 def project(tmp_path_factory):
     recipe = load_recipe()
-    return Project(recipe, str(tmp_path_factory.mktemp("home")), change_stages=lambda *_: recipe)
+    return Project(recipe, str(tmp_path_factory.mktemp("home")), prepare_step=prepare_step)
 
 
 @pytest.fixture(scope="module")
@@ -67,11 +66,6 @@ def test_a_fraction_is_not_rounded(launch):
 
 
 def test_the_recipe_gets_numbers(project):
-    changes = []
-    watched = replace(project, change_stages=lambda *change: changes.append(change) or project.recipe)
-    apply_launch_hyperparameters(
-        watched, typed("training__sft", "learning_rate: 1e-4, steps: 1e3, mixture: {t2i: 1e0}")
-    )
-    assert repr(changes) == repr(
-        [({"sft": {"learning_rate": 1e-4, "steps": 1000, "mixture": {"t2i": 1.0}}}, False)]
-    )
+    run_config = typed("training__sft", "learning_rate: 1e-4, steps: 1e3, mixture: {t2i: 1e0}")
+    given = read_hyperparameters(read_config(project, run_config, "sft"))
+    assert repr(given) == repr({"learning_rate": 1e-4, "steps": 1000, "mixture": {"t2i": 1.0}})

@@ -35,7 +35,7 @@ from nextscale import Project, __version__
 from nextscale.assets.home.history.recipes import recipe_id
 from nextscale.infra.files import storage
 from nextscale.pipelines.pages.training.launch_queue import LaunchQueue
-from nextscale.pipelines.pages.training.launch_request import Hyperparameters, LaunchRequest
+from nextscale.pipelines.pages.training.queue_entry import Hyperparameters, QueueEntry
 from nextscale.pipelines.workspace.home import resume
 
 HERE = Path(__file__).parent
@@ -116,8 +116,8 @@ def make_nextflow_home(vlm: VlmServer) -> None:
 
     queue = LaunchQueue(project.home, start=None, is_busy=lambda: True)
     recipe, given = recipe_id(resume(project.home).recipe), Hyperparameters(steps=3)
-    train = LaunchRequest(action="train", target="sft", recipe=recipe, given=given, evaluates=False)
-    queue.submit([train, LaunchRequest(action="evaluate", target="first, trial")])
+    train = QueueEntry(action="train", target="sft", recipe=recipe, given=given, evaluates=False)
+    queue.submit([train, QueueEntry(action="evaluate", target="first, trial")])
 
 
 def main() -> None:

@@ -51,7 +51,7 @@ from nextscale.jobs.curate.t2i import score as score_job
 from nextscale.jobs.pack import run as pack_job
 from nextscale.pipelines.pages.app import create_app, open_site
 from nextscale.pipelines.pages.training.launch_queue import LaunchQueue
-from nextscale.pipelines.pages.training.launch_request import prepare_command
+from nextscale.pipelines.pages.training.queue_entry import prepare_command
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.models.resolve import find_model
 from nextscale.pipelines.workspace.recipes.drafting import begin, draft

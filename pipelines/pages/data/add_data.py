@@ -23,7 +23,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.families import SPECS
 from nextscale.pipelines.pages.common.snapshot import Snapshot
 from nextscale.pipelines.pages.site import Here, Site, link
-from nextscale.pipelines.pages.training.launch_request import LaunchRequest
+from nextscale.pipelines.pages.training.queue_entry import QueueEntry
 from nextscale.pipelines.workspace.home import Workspace, resume
 from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 from nextscale.pipelines.workspace.work_estimate import duration, estimate_seconds
@@ -152,7 +152,7 @@ def run(site: Here, token: str, offer: int, train: Annotated[bool, Form()] = Fal
         workspace = _draft(site, token, offer, downloads=True)
         workspace.keep_recipe()
     site.commands.queue.submit(
-        [LaunchRequest(action="build", target="" if train else _select_curation(workspace))]
+        [QueueEntry(action="build", target="" if train else _select_curation(workspace))]
     )
     return RedirectResponse("/", 303)
 

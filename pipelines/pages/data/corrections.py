@@ -17,7 +17,7 @@ from nextscale.pipelines.pages.data.gallery_view import GalleryView
 from nextscale.pipelines.pages.data.record_texts import Replacement, build_targets
 from nextscale.pipelines.pages.data.shown_corrections import read_log_or_empty
 from nextscale.pipelines.pages.site import Here, Site, link
-from nextscale.pipelines.pages.training.launch_request import LaunchRequest
+from nextscale.pipelines.pages.training.queue_entry import QueueEntry
 from nextscale.pipelines.workspace.data.corrections import (
     apply_corrections,
     explain_refusal,
@@ -171,7 +171,7 @@ def apply(site: Here, train: Annotated[bool, Form()] = False) -> Response:
     site.home.look()
     site.reload()
     if keys or train:
-        site.commands.queue.submit([LaunchRequest(action="build", target="" if train else ",".join(keys))])
+        site.commands.queue.submit([QueueEntry(action="build", target="" if train else ",".join(keys))])
     return RedirectResponse("/", 303)
 
 

@@ -30,7 +30,7 @@ from nextscale.pipelines.pages.data.pictures import add_originals, cards
 from nextscale.pipelines.pages.data.shown_corrections import read_log_or_empty
 from nextscale.pipelines.pages.data.viewer import describe_record
 from nextscale.pipelines.pages.site import Here, Site, link
-from nextscale.pipelines.pages.training.launch_request import LaunchRequest
+from nextscale.pipelines.pages.training.queue_entry import QueueEntry
 from nextscale.pipelines.workspace.lineage import trace_lineage
 from nextscale.pipelines.workspace.models.labels import read_labels
 from nextscale.pipelines.workspace.models.resolve import stored_models
@@ -208,7 +208,7 @@ def way(site: Here, sample: Annotated[str, Path(pattern=_ID)]) -> Response:
 @routes.post("/forget")
 def forget(site: Here, sample: Annotated[str, Form(pattern=_ID)]) -> Response:
     """Queue `nextscale forget` before any waiting training, to remove a record's documents from all packs."""
-    site.commands.queue.submit([LaunchRequest(action="forget", target=sample)], first=True)
+    site.commands.queue.submit([QueueEntry(action="forget", target=sample)], first=True)
     return RedirectResponse("/", 303)
 
 

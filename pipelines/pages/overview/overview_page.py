@@ -29,7 +29,7 @@ from nextscale.pipelines.pages.overview.pipeline_steps import StepName, list_ste
 from nextscale.pipelines.pages.overview.schedules import read_triggers
 from nextscale.pipelines.pages.site import Here, Site, link
 from nextscale.pipelines.pages.training.charts import describe_training
-from nextscale.pipelines.pages.training.launch_request import LaunchRequest
+from nextscale.pipelines.pages.training.queue_entry import QueueEntry
 from nextscale.pipelines.pages.training.watching import TrainingSnapshot
 from nextscale.pipelines.workspace.data.flows import describe_forgotten, find_flows
 from nextscale.pipelines.workspace.models.current import FILE as CHOICE
@@ -166,7 +166,7 @@ def run(
         if (found := list_steps(site.home.look()).get(step)) is None:
             raise HTTPException(404, f"The recipe has no {step}.")
         target = found.selection
-    site.commands.queue.submit([LaunchRequest(action="build", target=target)])
+    site.commands.queue.submit([QueueEntry(action="build", target=target)])
     return RedirectResponse("/", 303)
 
 

@@ -16,7 +16,7 @@ from nextscale.infra.outputs.manifest import MANIFEST
 from nextscale.pipelines.pages.common.commands import Told
 from nextscale.pipelines.pages.common.home_models import find_home_model, open_for_request
 from nextscale.pipelines.pages.site import Here, Site, link
-from nextscale.pipelines.pages.training.launch_request import LaunchRequest
+from nextscale.pipelines.pages.training.queue_entry import QueueEntry
 
 _MAX_MODELS = 20
 
@@ -31,7 +31,7 @@ class Evaluating:
     """The state of the evaluations that some compared models lack."""
 
     models: Sequence[str]
-    request: LaunchRequest | None
+    request: QueueEntry | None
     """The queued request that evaluates one of the models."""
     told: Told | None
     """The status of that request's command, while it runs."""
@@ -43,7 +43,7 @@ class Evaluating:
         return _is_active(self.request)
 
 
-def read_evaluating(site: Site, models: Sequence[str], requests: Sequence[LaunchRequest]) -> Evaluating:
+def read_evaluating(site: Site, models: Sequence[str], requests: Sequence[QueueEntry]) -> Evaluating:
     """Find the request that evaluates any of some models, and read its progress."""
     own = [one for one in requests if one.action == "evaluate" and set(one.target.split(", ")) & set(models)]
     request = max(own, key=_is_active, default=None)
@@ -94,7 +94,7 @@ def evaluate(
         elif covered & set(names):
             queue.cancel(earlier.id)
     if names:
-        queue.submit([LaunchRequest(action="evaluate", target=", ".join(names))])
+        queue.submit([QueueEntry(action="evaluate", target=", ".join(names))])
     return RedirectResponse(link("/variants", model=models), 303)
 
 
@@ -107,5 +107,5 @@ def show_evaluating(site: Here, models: Models = ()) -> Response:
     return site.page("compare_progress", evaluating=evaluating)
 
 
-def _is_active(request: LaunchRequest | None) -> bool:
+def _is_active(request: QueueEntry | None) -> bool:
     return request is not None and request.state not in ("failed", "interrupted")

@@ -15,7 +15,7 @@ from nextscale.pipelines.pages.common.home_models import find_home_model, open_f
 from nextscale.pipelines.pages.site import Here, Site, link
 from nextscale.pipelines.pages.training.charts import describe_comparison
 from nextscale.pipelines.pages.training.compare_families import Models, link_image, read_evaluating
-from nextscale.pipelines.pages.training.launch_request import LaunchRequest
+from nextscale.pipelines.pages.training.queue_entry import QueueEntry
 from nextscale.pipelines.workspace.models import family_comparison
 from nextscale.pipelines.workspace.models.comparison import Comparison, compare
 from nextscale.pipelines.workspace.models.current import find_current_model
@@ -72,7 +72,7 @@ def compare_ticked(site: Here, models: Models = ()) -> Response:
     return RedirectResponse(link("/variants", model=[one.name for one in found]), 303)
 
 
-def _render_comparison(site: Site, models: tuple[str, ...], requests: Sequence[LaunchRequest]) -> Response:
+def _render_comparison(site: Site, models: tuple[str, ...], requests: Sequence[QueueEntry]) -> Response:
     """Render the differing settings, the metrics and results by family, the curves and the samples."""
     found = _comparison(site, models)
     prompts = (

@@ -5,7 +5,6 @@ Launching, continuing and exporting each start the `nextscale` command that a us
 
 from __future__ import annotations
 
-from functools import partial
 from pathlib import Path
 from typing import Annotated, Literal
 
@@ -22,11 +21,11 @@ from nextscale.pipelines.cli.arguments.output_file import require_new_folder
 from nextscale.pipelines.pages.common.home_models import find_home_model, open_for_request
 from nextscale.pipelines.pages.data.thresholds import _form
 from nextscale.pipelines.pages.site import Here, link
-from nextscale.pipelines.pages.training.launch_form import read_sweep
-from nextscale.pipelines.pages.training.launch_request import Hyperparameters, LaunchRequest
+from nextscale.pipelines.pages.training.launch_form import check_entry, read_sweep
+from nextscale.pipelines.pages.training.queue_entry import Hyperparameters, QueueEntry
 from nextscale.pipelines.workspace.home import Workspace, resume
 from nextscale.pipelines.workspace.models.current import find_current_model, make_current
-from nextscale.pipelines.workspace.models.experiments import is_experiment, skips_evaluation
+from nextscale.pipelines.workspace.models.experiments import is_experiment
 from nextscale.pipelines.workspace.models.resolve import stored_models
 from nextscale.pipelines.workspace.models.retrain import (
     archive_recipe,
@@ -45,21 +44,13 @@ routes = APIRouter(prefix="/training")
 @routes.post("/launch")
 def launch(site: Here, form: Fields) -> Response:
     """Queue a training of a stage for each combination of the form's values."""
-    sweep = read_sweep(resume(site.home.uri), site.home.look(), form)
-    for trial in sweep.trials:
-        sweep.apply(trial)  # Validate the values now, so that the form shows any error.
-    recipe, adopts = archive_recipe(sweep.workspace), sweep.adopts
-    request = partial(
-        LaunchRequest,
-        action="train",
-        target=sweep.stage,
-        recipe=recipe,
-        note=sweep.note,
-        adopts=adopts,
-        evaluates=sweep.evaluates,
-    )
-    site.commands.queue.submit([request(name=one.name, given=one.given) for one in sweep.trials])
-    return RedirectResponse(link("/training", stage=sweep.stage), 303)
+    workspace = resume(site.home.uri)
+    entries = read_sweep(workspace, site.home.look(), form)
+    for entry in entries:
+        check_entry(workspace, entry)
+    recipe = archive_recipe(workspace)
+    site.commands.queue.submit([one.model_copy(update={"recipe": recipe}) for one in entries])
+    return RedirectResponse(link("/training", stage=entries[0].target), 303)
 
 
 @routes.post("/continue")
@@ -69,15 +60,14 @@ def start_continuation(
     """Queue `nextscale continue`, to resume a stopped training or add steps to a finished one."""
     found = find_home_model(open_for_request(site.home.look()), model, finished=False)
     prepare_continuation(found, steps)  # Validate the request now, so that the page shows any error.
-    request = LaunchRequest(
+    entry = QueueEntry(
         action="continue",
         target=found.name,
         given=Hyperparameters(steps=steps or None),
         adopts=is_continued_for_project(found),
-        evaluates=not skips_evaluation(found),
         name="" if steps else found.label.name,  # Further steps make another model.
     )
-    site.commands.queue.submit([request])
+    site.commands.queue.submit([entry])
     return RedirectResponse("/training", 303)
 
 
@@ -122,7 +112,7 @@ def preview_adoption(site: Here, model: str) -> Response:
 def adopt(site: Here, model: Annotated[str, Form()]) -> Response:
     """Queue `nextscale adopt` before the waiting requests, to make a model's settings the project's."""
     found = find_home_model(open_for_request(site.home.look()), model.partition("@")[0], finished=False)
-    site.commands.queue.submit([LaunchRequest(action="adopt", target=found.name)], first=True)
+    site.commands.queue.submit([QueueEntry(action="adopt", target=found.name)], first=True)
     return RedirectResponse("/training", 303)
 
 

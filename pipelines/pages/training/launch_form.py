@@ -3,28 +3,24 @@
 from __future__ import annotations
 
 import itertools
-import json
 import math
 import re
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping
 from typing import Any
 
 from fastapi import HTTPException
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.files import storage
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.merge import is_same_value
 from nextscale.jobs.common.training.reporting.run_files import weights_name
+from nextscale.pipelines.api.launch import Launch, check_request
 from nextscale.pipelines.pages.common.home_models import find_home_model, open_for_request
 from nextscale.pipelines.pages.common.snapshot import Snapshot
-from nextscale.pipelines.pages.training.launch_request import Hyperparameters
-from nextscale.pipelines.workspace.home import CURRENT, Workspace
+from nextscale.pipelines.pages.training.queue_entry import Hyperparameters, QueueEntry
+from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.models.labels import check_label
-from nextscale.pipelines.workspace.models.resolve import stored_models
-from nextscale.pipelines.workspace.models.retrain import overrides_of
-from nextscale.pipelines.workspace.recipes.variants import apply_changes
+from nextscale.pipelines.workspace.models.retrain import draft_trial, drop_added_restarts
 
 MAX_SWEEP = 50
 """The maximum number of trainings in one sweep."""
@@ -47,49 +43,31 @@ def fields_of(recipe: Recipe, stage: str) -> dict[str, str]:
     }
 
 
-@dataclass(frozen=True)
-class Trial:
-    """One training of a sweep: its name, and the values in which it differs from the home's recipe."""
+def check_entry(workspace: Workspace, entry: QueueEntry) -> Launch:
+    """Check a training as its command will, on top of the recipe of `workspace`, and return its launch.
 
-    name: str
-    given: Hyperparameters
-
-
-@dataclass(frozen=True)
-class Sweep:
-    """The trainings that a launch form asks for: one for each combination of its values."""
-
-    workspace: Workspace
-    stage: str
-    trials: list[Trial]
-    note: str
-    adopts: bool
-    """Whether the launch trains the project's own model, and is therefore no experiment."""
-    evaluates: bool
-    """Whether each training is followed by the stage's evaluations."""
-
-    def apply(self, trial: Trial) -> Workspace:
-        """Return the workspace with a trial's hyperparameters applied, except for a new `start_from`.
-
-        Resolving `start_from` may export a checkpoint, which is too slow for a preview.
-
-        Raises:
-            UserError: the recipe does not allow the values.
-        """
-        given = {
-            name: value for name, value in trial.given.to_dict().items() if name != "start_from" or not value
-        }
-        home, recipe = self.workspace.home, self.workspace.recipe
-        overrides = (one.partition("=") for one in overrides_of(recipe, self.stage, given))
-        changes = {key: json.loads(value) for key, _, value in overrides}
-        return Workspace(home, apply_changes(recipe, changes, storage.join(home, CURRENT), home))
-
-
-def read_sweep(workspace: Workspace, home: Snapshot, form: Mapping[str, str]) -> Sweep:
-    """Read a launch form against the recipe of `workspace`. Swept values are appended to the form's name.
+    The launch lacks a new `start_from`, whose weights would have to be exported and hashed. That is too slow
+    for a form.
 
     Raises:
-        UserError: a value or a name is not valid, or the sweep is too large. `where` is the field's name.
+        UserError: the recipe does not allow the values, or `check_request` refuses the request.
+    """
+    given = entry.given.to_dict()
+    if entry.given.start_from:
+        del given["start_from"]
+        # `check_request` would take the model that lacks this value for the owner of the name.
+        check_label(workspace.home, entry.name, entry.note, workspace.recipe.trainings)
+    trial = draft_trial(workspace, {entry.target: given})
+    return check_request(trial, entry.build_request(trial.recipe))
+
+
+def read_sweep(workspace: Workspace, home: Snapshot, form: Mapping[str, str]) -> list[QueueEntry]:
+    """Return a training on top of the recipe of `workspace` for each combination of a launch form's values.
+
+    Swept values are appended to the form's name.
+
+    Raises:
+        UserError: a value cannot be read, or the sweep is too large. `where` is the field's name.
     """
     models = open_for_request(home)
     recipe, stage = workspace.recipe, form.get("stage", "")
@@ -107,26 +85,23 @@ def read_sweep(workspace: Workspace, home: Snapshot, form: Mapping[str, str]) ->
         if text != defaults[field] or field.startswith(_SHARE)
     }
     name, note = form.get("name", "").strip(), form.get("note", "").strip()
-    trials: dict[str, Trial] = {}
-    is_continued = _is_continued(models, stage, recipe.stages[stage].restarts)
+    entries: dict[str, QueueEntry] = {}
     for combination in itertools.product(*texts.values()):
         chosen = dict(zip(texts, combination, strict=True))
         swept = [re.sub("[/@]", "-", text) or "default" for field, text in chosen.items() if texts[field][1:]]
-        given = _collect_changes(chosen, defaults, values)
-        if given != Hyperparameters() and is_continued:  # A new training gets one cycle of the learning rate.
-            given = given.model_copy(update={"restarts": []})
-        trial = Trial("-".join([name, *swept]) if name else "", given)
-        check_label(workspace.home, trial.name, note, recipe.trainings)
-        trials.setdefault(trial.given.model_dump_json(), trial)  # `1e-3, 0.001` is one training.
-    first, *others = trials.values()
-    adopts = not others and (bool(form.get("adopt")) or first.given == Hyperparameters())
-    return Sweep(workspace, stage, [first, *others], note, adopts, evaluates=not form.get("skip_evaluation"))
-
-
-def _is_continued(workspace: Workspace, stage: str, restarts: Sequence[int]) -> bool:
-    """Return whether `nextscale continue` has added a stage's restarts: a model ends at the last of them."""
-    models = stored_models(workspace) if restarts else []
-    return any(one.stage == stage and one.length == restarts[-1] for one in models)
+        given = drop_added_restarts(models, stage, _collect_changes(chosen, defaults, values))
+        entry = QueueEntry(
+            action="train",
+            target=stage,
+            given=Hyperparameters(**given),
+            name="-".join([name, *swept]) if name else "",
+            note=note,
+            evaluates=not form.get("skip_evaluation"),
+        )
+        entries.setdefault(entry.given.model_dump_json(), entry)  # `1e-3, 0.001` is one training.
+    first, *others = entries.values()
+    first.adopts = not others and (bool(form.get("adopt")) or first.given == Hyperparameters())
+    return [first, *others]
 
 
 def _split_values(field: str, text: str) -> list[str]:
@@ -138,7 +113,7 @@ def _split_values(field: str, text: str) -> list[str]:
 
 def _collect_changes(
     chosen: Mapping[str, str], defaults: Mapping[str, str], values: Mapping[tuple[str, str], Any]
-) -> Hyperparameters:
+) -> dict[str, Any]:
     """Return the parsed `values` of the chosen texts that differ from the defaults.
 
     If any weight of the mixture differs, all of its weights are returned.
@@ -148,7 +123,7 @@ def _collect_changes(
     if len(given) < len(changed):
         shares = (field for field in chosen if field.startswith(_SHARE))
         given["mixture"] = {field.removeprefix(_SHARE): values[field, chosen[field]] for field in shares}
-    return Hyperparameters(**given)
+    return given
 
 
 def _parse_number(field: str, text: str) -> float:

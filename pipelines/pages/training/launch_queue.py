@@ -25,7 +25,7 @@ from nextscale.infra.files import storage
 from nextscale.infra.outputs.formats import require_json_format
 from nextscale.jobs.common.training.reporting.progress import running_trainings
 from nextscale.pipelines.pages.common.running_command import RunningCommand
-from nextscale.pipelines.pages.training.launch_request import LaunchRequest, prepare_command
+from nextscale.pipelines.pages.training.queue_entry import QueueEntry, prepare_command
 
 FILE = "queue.json"
 
@@ -44,7 +44,7 @@ class _Queue(BaseModel, extra="forbid"):
     format: int = _FORMAT
     home: str = ""
     """The home in which the requests were made. In a copy of the home, they do not start by themselves."""
-    requests: list[LaunchRequest]
+    requests: list[QueueEntry]
 
 
 class LaunchQueue:
@@ -62,7 +62,7 @@ class LaunchQueue:
         self._command: RunningCommand | None = None
         self._has_runs: Callable[[], bool] = lambda: False
 
-    def read(self) -> list[LaunchRequest]:
+    def read(self) -> list[QueueEntry]:
         """Return all requests, in the order in which they run.
 
         Raises:
@@ -70,13 +70,13 @@ class LaunchQueue:
         """
         return self._read_file().requests
 
-    def read_or_empty(self) -> list[LaunchRequest]:
+    def read_or_empty(self) -> list[QueueEntry]:
         """Return all requests for display, or none if the file is damaged, which a notice reports."""
         with suppress(UserError):
             return self.read()
         return []
 
-    def submit(self, new: Sequence[LaunchRequest], first: bool = False) -> None:
+    def submit(self, new: Sequence[QueueEntry], first: bool = False) -> None:
         """Add requests at the end of the queue or, with `first`, before all waiting requests.
 
         If nothing is running, the first request starts before this method returns.
@@ -232,7 +232,7 @@ class LaunchQueue:
             raise UserError(what, self._uri, "Remove the file, and launch them again") from error
 
     @contextmanager
-    def _edit(self) -> Iterator[list[LaunchRequest]]:
+    def _edit(self) -> Iterator[list[QueueEntry]]:
         """Yield the requests, and store them after the block if it has changed them."""
         with self._lock:
             queue = _Queue(home=self._home, requests=self.read())

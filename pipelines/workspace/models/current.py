@@ -14,9 +14,10 @@ from pydantic import BaseModel, ValidationError
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.formats import require_json_format
-from nextscale.pipelines.workspace.models.experiments import find_sweep_winner, list_experiment_runs
+from nextscale.pipelines.workspace.models.experiments import find_sweep_winner
 from nextscale.pipelines.workspace.models.labels import run_of
 from nextscale.pipelines.workspace.models.stored_model import StoredModel
+from nextscale.pipelines.workspace.run_request import is_trial
 
 FILE = "recipes/current-model.json"
 
@@ -104,7 +105,7 @@ def find_chosen_model(models: Sequence[StoredModel]) -> StoredModel | None:
     if own and is_complete and (not choice.is_users or run_of(own.place.folder) in new):
         return None
     # Any other new model ends it too, unless an experiment has trained it.
-    return None if new and new - list_experiment_runs(workspace.home) else chosen
+    return chosen if all(is_trial(workspace.home, run) for run in new) else None
 
 
 def _list_finished(model: StoredModel) -> set[str]:

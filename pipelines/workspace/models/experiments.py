@@ -1,39 +1,13 @@
-"""Record which trainings were experiments, which run on top of the home's recipe without replacing it.
-
-Each such training has an empty file `recipes/experiments/<stage>/<fingerprint>` in the home. If a
-launch has left out the evaluations, its training has such a file under `recipes/unevaluated/`.
-"""
+"""Find the models that experiments have trained on top of the home's recipe, and the best among them."""
 
 from __future__ import annotations
 
 from collections.abc import Sequence
 
-from nextscale.infra.files import storage
 from nextscale.pipelines.workspace.models.labels import run_of
 from nextscale.pipelines.workspace.models.ranking import find_best
 from nextscale.pipelines.workspace.models.stored_model import StoredModel
-
-_FOLDER, _UNEVALUATED = "recipes/experiments", "recipes/unevaluated"
-
-
-def mark_experiment(home: str, folder: str) -> None:
-    """Record that an experiment has started the training in an output folder."""
-    storage.publish_bytes(storage.join(home, _FOLDER, run_of(folder)), b"")
-
-
-def mark_unevaluated(home: str, folder: str, skips: bool) -> None:
-    """Record whether the launch that has started the training in an output folder skips its evaluations."""
-    uri = storage.join(home, _UNEVALUATED, run_of(folder))
-    if skips:
-        storage.publish_bytes(uri, b"")
-    else:
-        storage.remove(uri)
-
-
-def skips_evaluation(model: StoredModel) -> bool:
-    """Return whether a model's training is unfinished, and was last launched without its evaluations."""
-    uri = storage.join(model.workspace.home, _UNEVALUATED, run_of(model.place.folder))
-    return not model.place.manifest and storage.exists(uri)
+from nextscale.pipelines.workspace.run_request import is_trial
 
 
 def is_experiment(model: StoredModel) -> bool:
@@ -57,11 +31,5 @@ def find_sweep_winner(model: StoredModel, models: Sequence[StoredModel]) -> Stor
     return next((one for one in reversed(rivals) if one.place.folder in best), model)
 
 
-def list_experiment_runs(home: str) -> set[str]:
-    """Return `<stage>/<fingerprint>` of every training that an experiment has started."""
-    return {"/".join(file.uri.split("/")[-2:]) for file in storage.list_files(storage.join(home, _FOLDER))}
-
-
 def _select_experiments(home: str, models: Sequence[StoredModel]) -> list[StoredModel]:
-    marked = list_experiment_runs(home)
-    return [one for one in models if run_of(one.place.folder) in marked]
+    return [one for one in models if is_trial(home, run_of(one.place.folder))]

@@ -6,9 +6,7 @@ import json
 from collections.abc import Mapping
 from typing import Any
 
-from nextscale.assets.graph import job_assets
 from nextscale.assets.home.history.recipes import archive, is_archived, recipe_id
-from nextscale.assets.planner.grouping import stage_of
 from nextscale.infra.errors import UserError
 from nextscale.infra.outputs.manifest import find_manifest
 from nextscale.jobs.common.fingerprints.places import as_compared
@@ -16,7 +14,9 @@ from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.pack.settings import CAPPED, Packing
 from nextscale.jobs.train.settings import Stage
 from nextscale.pipelines.workspace.home import Workspace
+from nextscale.pipelines.workspace.models.resolve import stored_models
 from nextscale.pipelines.workspace.models.stored_model import StoredModel
+from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 
 
 def overrides_of(recipe: Recipe, stage: str, given: Mapping[str, Any]) -> list[str]:
@@ -36,14 +36,26 @@ def overrides_of(recipe: Recipe, stage: str, given: Mapping[str, Any]) -> list[s
     return [f"stages.{stage}.{key}={json.dumps(value, ensure_ascii=False)}" for key, value in values.items()]
 
 
-def selection_of(recipe: Recipe, stage: str, evaluates: bool = True) -> str:
-    """Return the `--select` value for a stage's packs, training and evaluations, without its benchmarks.
+def draft_trial(base: Workspace, changes: Mapping[str, Mapping[str, Any]]) -> Workspace:
+    """Resolve the home's recipe, which `base` has, with new hyperparameters by stage, as `--set` would.
 
-    The evaluations are left out unless `evaluates` is true.
+    Raises:
+        UserError: the recipe does not allow the values.
     """
-    left_out = ["benchmarks"] if evaluates else ["benchmarks", "evaluation"]
-    own = (one for one in job_assets(recipe) if stage_of(one) == stage and one.group not in left_out)
-    return ",".join(one.key for one in own)
+    overrides = [one for stage, given in changes.items() for one in overrides_of(base.recipe, stage, given)]
+    return draft_with_fit(base.home, None, overrides)
+
+
+def drop_added_restarts(workspace: Workspace, stage: str, given: Mapping[str, Any]) -> dict[str, Any]:
+    """Return a stage's new hyperparameters, with empty `restarts` if `nextscale continue` has added these.
+
+    A new training thus gets one cycle of the learning rate. The restarts count as added if a model ends at
+    the last of them.
+    """
+    restarts = workspace.recipe.stages[stage].restarts
+    models = stored_models(workspace) if given and restarts else []
+    is_continued = any(one.stage == stage and one.length == restarts[-1] for one in models)
+    return {**given, "restarts": []} if is_continued else dict(given)
 
 
 def archive_recipe(workspace: Workspace) -> str:

@@ -33,9 +33,10 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.launching.launch import InProcessLauncher
 from nextscale.infra.system.turns import waiting
 from nextscale.jobs.common.vlm.settings import OpenAiEndpoint, SourceText
-from nextscale.pipelines.api.build import build
+from nextscale.pipelines.api.build import run_request
 from nextscale.pipelines.project import load_recipe
 from nextscale.pipelines.workspace.home import Workspace
+from nextscale.pipelines.workspace.run_request import RunRequest
 
 TINY = ["sources.t2i.count=24", "sources.t2i.shard_records=8", "sources.t2i.drop_shards=1"]
 DROPS = {family: [f"{family}-{number:04}" for number in range(3)] for family in FAMILIES}
@@ -153,7 +154,10 @@ def test_a_stage_that_keeps_failing_is_given_up_and_the_summary_names_its_drops(
     monkeypatch.setenv("NEXTSCALE_MAX_RUNS", "1")
     fail_jobs(monkeypatch, lambda _: True)
     with pytest.raises(UserError, match="t2i-0000: the store is gone"):
-        build(Workspace(str(tmp_path), small_recipe(*TINY, "sources.t2i.count=80")), "t2i/scored")
+        run_request(
+            Workspace(str(tmp_path), small_recipe(*TINY, "sources.t2i.count=80")),
+            RunRequest(select="t2i/scored"),
+        )
     names = ", ".join(f"t2i/scored [{drop}]" for drop in DROPS["t2i"])
     assert f"failed: {names}" in capfd.readouterr().err.splitlines()
 

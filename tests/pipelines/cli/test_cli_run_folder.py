@@ -35,7 +35,7 @@ def run(in_process, monkeypatch, tmp_path):
         workspace.keep_recipe()
         return RunResult(workspace.home, workspace.recipe, [], [], [])
 
-    monkeypatch.setattr("nextscale.pipelines.api.build.build", store)
+    monkeypatch.setattr("nextscale.pipelines.api.build.run_request", store)
     monkeypatch.setattr("nextscale.infra.files.torch_weights.can_get_weights", lambda _: False)
 
     def run(*words, home="home"):

@@ -32,7 +32,7 @@ from nextscale.pipelines.pages.data.clips import _encode
 from nextscale.pipelines.pages.data.dataset_download import reserve_export
 from nextscale.pipelines.pages.data.record_texts import Replacement
 from nextscale.pipelines.pages.server import _serving
-from nextscale.pipelines.pages.training.launch_request import LaunchRequest
+from nextscale.pipelines.pages.training.queue_entry import QueueEntry
 from nextscale.pipelines.workspace.data.matched_corrections import MatchedCorrections
 
 GALLERY = "/data/t2i/captioned"
@@ -454,7 +454,7 @@ def test_an_export_waits_for_apply_without_naming_a_command(project, monkeypatch
     with visit(project.home) as visitor:
         assert "Build it now" in visitor.read("/dataset/t2i")
         monkeypatch.setattr(visitor.site.commands.queue, "advance", lambda: None)
-        visitor.site.commands.queue.submit([LaunchRequest(action="build", target="t2i/corrected")])
+        visitor.site.commands.queue.submit([QueueEntry(action="build", target="t2i/corrected")])
         assert "is being built" in visitor.read("/dataset/t2i")
         assert "is being built" in visitor.post("/dataset/t2i", data={"form": "parquet"}).text
 

@@ -11,7 +11,7 @@ from nextscale.infra.errors import UserError
 from nextscale.pipelines.pages.common import running_command
 from nextscale.pipelines.pages.common.commands import Commands
 from nextscale.pipelines.pages.training.launch_queue import MAX_REQUESTS
-from nextscale.pipelines.pages.training.launch_request import Hyperparameters, LaunchRequest
+from nextscale.pipelines.pages.training.queue_entry import Hyperparameters, QueueEntry
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.models.retrain import archive_recipe
 from nextscale.pipelines.workspace.recipes.drafting import begin, draft
@@ -49,9 +49,7 @@ def serve(home):
 
 def request(home, name, **given):
     recipe = archive_recipe(resume(str(home)))
-    return LaunchRequest(
-        action="train", target="sft", recipe=recipe, name=name, given=Hyperparameters(**given)
-    )
+    return QueueEntry(action="train", target="sft", recipe=recipe, name=name, given=Hyperparameters(**given))
 
 
 def started(home, count):
@@ -125,8 +123,8 @@ def test_a_request_inherits_nothing_from_the_launch_before_it(home):
         assert resume(str(home)).recipe != before
         end(home, queue)
         started(home, 2)
-    _, mode, base, _, _, *own = json.loads((home / "started").read_text().splitlines()[1])
-    assert (mode, own) == ("--experiment", ["--set=stages.sft.steps=7", "--name=b"])
+    _, base, steps, mode, _, name = json.loads((home / "started").read_text().splitlines()[1])
+    assert (steps, mode, name) == ("--set=stages.sft.steps=7", "--experiment", "--name=b")
     assert draft(str(home), base.removeprefix("--recipe=")).recipe == before
 
 
@@ -135,7 +133,7 @@ def test_a_request_whose_base_is_gone_fails_in_one_line_and_the_next_one_runs(ho
         queue.submit([request(home, "a", start_from="sft/01234567@20"), request(home, "b")])
         assert started(home, 1) == ["b"]
         (failed,) = (one for one in queue.read() if one.state == "failed")
-    assert failed.problem == "its base model sft/01234567@20 was deleted. Launch it again from another model"
+    assert failed.problem.startswith("sft/01234567@20: the home has no such model")
 
 
 @pytest.mark.parametrize(("state", "left"), [("running", ["a", "b"]), ("stopping", ["b"])])

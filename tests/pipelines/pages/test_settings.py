@@ -9,7 +9,7 @@ from tests.pipelines.pages.test_pages import Visitor, addresses, visit
 
 from bench.data.hearts_data import write_hearts
 from nextscale.pipelines.pages.settings.setting_fields import list_fields
-from nextscale.pipelines.pages.training.launch_form import fields_of, read_sweep
+from nextscale.pipelines.pages.training.launch_form import check_entry, fields_of, read_sweep
 from nextscale.pipelines.pages.training.launch_queue import LaunchQueue
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.recipes.drafting import begin
@@ -155,9 +155,9 @@ def test_a_value_that_is_only_written_differently_is_no_change_of_a_launch(visit
     fields = fields_of(workspace.recipe, "pretrain")
     share = next(field for field in fields if field.endswith("t2i"))
     form = {"stage": "pretrain", share: weight, "learning_rate": f"{float(fields['learning_rate']):e}"}
-    sweep = read_sweep(workspace, visitor.site.home.look(), form)
-    assert (list(sweep.trials[0].given.to_dict()), sweep.adopts) == (["mixture"] * is_changed, not is_changed)
-    assert sweep.apply(sweep.trials[0]).recipe.stages["pretrain"].readings.rebalance != is_changed
+    (entry,) = read_sweep(workspace, visitor.site.home.look(), form)
+    assert (list(entry.given.to_dict()), entry.adopts) == (["mixture"] * is_changed, not is_changed)
+    assert check_entry(workspace, entry).workspace.recipe.stages["pretrain"].readings.rebalance != is_changed
 
 
 def test_the_downloaded_recipe_has_no_secrets_of_urls(tmp_path):

@@ -16,7 +16,7 @@ from nextscale.infra.errors import StoppedError, UserError
 from nextscale.jobs.common.training.launching.stopping import ask_to_stop
 from nextscale.jobs.common.training.reporting.progress import read_standing, running_trainings
 from nextscale.pipelines.pages.training.launch_queue import LaunchQueue
-from nextscale.pipelines.pages.training.launch_request import prepare_command
+from nextscale.pipelines.pages.training.queue_entry import prepare_command
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.models.resolve import find_stored, stored_models
 
@@ -146,7 +146,7 @@ def test_an_experiment_on_other_data_leaves_the_project_fresh(home, in_process):
     assert list_states(home) == {"fresh"}
 
 
-def test_a_launch_that_is_stopped_changes_nothing(home, monkeypatch):
+def test_a_launch_that_is_stopped_changes_nothing(home):
     before, stopped = resume(home).recipe, threading.Event()
 
     def stop():
@@ -164,12 +164,6 @@ def test_a_launch_that_is_stopped_changes_nothing(home, monkeypatch):
         nextscale.Project(None, home, [S + "steps=100000"]).build("training/finetune", adopt=True)
     assert stopped.is_set()
     assert (resume(home).recipe, list_states(home)) == (before, {"fresh"})
-    monkeypatch.setattr(LaunchQueue, "advance", lambda _: None)
-    with visit(home) as visitor:
-        visitor.post(
-            "/training/continue", data={"model": stored_models(resume(home))[-1].name}
-        ).raise_for_status()
-        assert prepare_command(home, *visitor.site.commands.queue.read())[-1] == "--adopt"
 
 
 def test_run_with_a_setting_still_changes_the_recipe_at_once(home):

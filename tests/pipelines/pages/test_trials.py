@@ -201,23 +201,6 @@ def test_a_quick_trial_is_compared_after_six_clicks(home, browser, serve_pages):
     assert nextscale.Project(home=home).current_model() == "last"
 
 
-def test_a_resumed_trial_keeps_its_name_and_skips_its_evaluation_as_it_was_launched(home, click):
-    begin(home, None, [*EVALUATED, S + "checkpoint_every=1"])
-    form = {"stage": "finetune", "steps": "2", "name": "quick", "skip_evaluation": "on"}
-    assert click("/training/launch", form) == [0]
-    folder = Path(find_stored("quick", home, None).place.folder)
-    for path in [*folder.iterdir(), folder / "checkpoints/step-00000002"]:  # A stop after step 1 leaves this.
-        if path.name != "checkpoints":
-            shutil.rmtree(path) if path.is_dir() else path.unlink()
-    with visit(home) as visitor:
-        visitor.post("/training/continue", data={"model": "quick"}).raise_for_status()
-        (request,) = visitor.site.commands.queue.read()
-        visitor.site.commands.queue.cancel(request.id)
-    assert click("/training/continue", {"model": "quick"}) == [0]
-    assert find_stored("quick", home, None).place.manifest
-    assert (Path(home, "evals/finetune").exists(), request.name, request.evaluates) == (False, "quick", False)
-
-
 def test_the_preview_names_the_model_that_has_the_settings_already(home):
     with visit(home) as visitor:
         form = {"stage": "finetune", "name": "again", "note": "new", "timed": False}

@@ -28,10 +28,11 @@ from nextscale.jobs.generate.device import job_device
 from nextscale.jobs.plan.estimate.gpu_cards import Card, Hardware, parse_card
 from nextscale.jobs.plan.estimate.memory_fit import Fitter
 from nextscale.jobs.plan.preflight.memory import hardware_of
-from nextscale.pipelines.api.build import build
+from nextscale.pipelines.api.build import run_request
 from nextscale.pipelines.cli.plan import plan
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.recipes.drafting import draft
+from nextscale.pipelines.workspace.run_request import RunRequest
 
 LOCAL = "launcher=in_process"
 SEVEN = "model.pretrained=Qwen/Qwen2.5-7B"
@@ -296,7 +297,7 @@ def test_a_cluster_without_running_gpus_gets_settings_for_an_h100(project_of, ma
 def test_a_run_is_refused_before_anything_is_made(tmp_path, machine):
     machine(12)
     with pytest.raises(UserError, match=r"training/\w+: needs about"):
-        build(draft(str(tmp_path), "demo", ["device=cuda", "model={preset: 7b}"]))
+        run_request(draft(str(tmp_path), "demo", ["device=cuda", "model={preset: 7b}"]), RunRequest())
     assert not {"curated", "checkpoints"} & {path.name for path in tmp_path.iterdir()}
 
 

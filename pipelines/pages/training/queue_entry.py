@@ -1,6 +1,6 @@
-"""Describe a request in the web UI's queue, and turn it into the arguments of a `nextscale` command.
+"""Describe an entry of the web UI's queue, and turn it into the arguments of a `nextscale` command.
 
-Requests are stored in the home, which may come from someone else. A request therefore holds only typed
+The queue is stored in the home, which may come from someone else. An entry therefore holds only typed
 values and never a command line, so that it can do no more than the web UI's forms can.
 """
 
@@ -15,11 +15,18 @@ from nextscale.assets.home.history.recipes import read_archived, recipe_id
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import format_id, parse_id
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.training.reporting.run_files import training_of, weights_name
 from nextscale.pipelines.pages.common.home_models import find_home_model
 from nextscale.pipelines.workspace.home import Workspace, resume
 from nextscale.pipelines.workspace.models.comparison import format_yaml
-from nextscale.pipelines.workspace.models.retrain import overrides_of, selection_of
+from nextscale.pipelines.workspace.models.retrain import overrides_of
+from nextscale.pipelines.workspace.run_request import (
+    ADOPTION_FLAGS,
+    RunRequest,
+    choose_adoption,
+    select_stage,
+)
 
 State = Literal["waiting", "running", "stopping", "interrupted", "failed"]
 
@@ -40,8 +47,8 @@ class Hyperparameters(BaseModel, frozen=True, extra="forbid"):
         return self.model_dump(exclude_none=True)
 
 
-class LaunchRequest(BaseModel, extra="forbid"):
-    """A request to train a stage, continue, adopt or evaluate models, build assets, or forget a record."""
+class QueueEntry(BaseModel, extra="forbid"):
+    """A queued action: train a stage, continue, adopt or evaluate models, build assets or forget a record."""
 
     id: str = Field(default_factory=lambda: secrets.token_hex(8), pattern="^[0-9a-f]{16}$")
     action: Literal["train", "continue", "adopt", "build", "forget", "evaluate"]
@@ -53,9 +60,9 @@ class LaunchRequest(BaseModel, extra="forbid"):
     recipe: Annotated[str, Field(pattern="^[0-9a-f]{16}$")] | None = None
     """The id of the recipe that the home had when a training was requested, and on top of which it runs."""
     adopts: bool = False
-    """Whether a training's recipe becomes the home's once it has succeeded. The runs of a sweep never do."""
+    """Whether a new training's recipe becomes the home's once it has succeeded. Those of a sweep never do."""
     evaluates: bool = True
-    """Whether a training is followed by its stage's evaluations."""
+    """Whether a new training is followed by its stage's evaluations."""
     given: Hyperparameters = Hyperparameters()
     name: str = ""
     note: str = ""
@@ -72,55 +79,53 @@ class LaunchRequest(BaseModel, extra="forbid"):
         line = f"{self.action} {self.target or 'everything'}" + (f" with {values}" if values else "")
         return line if self.evaluates else f"{line}, without evaluation"
 
+    def build_request(self, recipe: Recipe) -> RunRequest:
+        """Build the request with which the action `train` runs a recipe."""
+        return RunRequest(
+            select=select_stage(recipe, self.target, self.evaluates),
+            name=self.name,
+            note=self.note,
+            adopts=choose_adoption(True, self.adopts),
+        )
 
-def prepare_command(home: str, request: LaunchRequest) -> list[str]:
-    """Return the arguments of a request's command.
+
+def prepare_command(home: str, entry: QueueEntry) -> list[str]:
+    """Return the arguments of an entry's command.
 
     Raises:
-        UserError: the recipe, or the model that the request starts from, no longer exists.
+        UserError: the recipe, or the model that the entry starts from, no longer exists.
     """
-    if request.action == "forget":
-        return ["forget", format_id(parse_id(request.target)), "--yes"]
-    if request.action == "build":
-        return ["run", *[f"--select={request.target}"] * bool(request.target)]
-    workspace, mode = resume(home), "--adopt" if request.adopts else "--experiment"
-    if request.action == "evaluate":
-        models = (find_home_model(workspace, name, finished=False) for name in request.target.split(", "))
+    if entry.action == "forget":
+        return ["forget", format_id(parse_id(entry.target)), "--yes"]
+    if entry.action == "build":
+        return ["run", *RunRequest(select=entry.target or None).format_options()]
+    workspace = resume(home)
+    if entry.action == "train":
+        return ["run", *_list_training_options(workspace, entry)]
+    if entry.action == "evaluate":
+        models = (find_home_model(workspace, name, finished=False) for name in entry.target.split(", "))
         return ["compare", *(one.name for one in models), "--evaluate"]
-    if request.action == "adopt":
-        return ["adopt", find_home_model(workspace, request.target, finished=False).name]
-    if request.action == "continue":
-        model, steps = _find_base(workspace, request.target, finished=False), request.given.steps
-        return ["continue", f"--model={model}", *[f"--steps={steps}"] * bool(steps), mode]
-    if not request.recipe or (recipe := read_archived(home, request.recipe)) is None:
+    model = find_home_model(workspace, entry.target, finished=False)
+    if entry.action == "adopt":
+        return ["adopt", model.name]
+    steps = [f"--steps={entry.given.steps}"] if entry.given.steps else []
+    # An unfinished training repeats its own request.
+    flags = [ADOPTION_FLAGS[choose_adoption(True, entry.adopts)]] if model.place.manifest else []
+    return ["continue", f"--model={model.name}", *steps, *flags]
+
+
+def _list_training_options(workspace: Workspace, entry: QueueEntry) -> list[str]:
+    stage, given = entry.target, entry.given.to_dict()
+    if not entry.recipe or (recipe := read_archived(workspace.home, entry.recipe)) is None:
         raise UserError("the recipe that it was queued with is missing", fix="Launch it again")
-    earlier = [f"--recipe={request.recipe}"] * (recipe_id(recipe) != recipe_id(workspace.recipe))
-    return ["run", mode, *earlier, *_list_training_options(Workspace(home, recipe), request)]
-
-
-def _list_training_options(workspace: Workspace, request: LaunchRequest) -> list[str]:
-    recipe, stage, given = workspace.recipe, request.target, request.given.to_dict()
     if stage not in recipe.stages:
         raise UserError(f"its recipe has no stage {stage}", fix="Launch it again")
     inherited = recipe.stages[stage].start_from or ""
     if given.get("start_from"):
-        _find_base(workspace, given["start_from"], finished=True)
+        find_home_model(workspace, given["start_from"])
     elif "start_from" not in given and training_of(inherited)[0] and not storage.is_there(inherited):
-        raise _describe_missing_base(weights_name(inherited))
+        what = f"its base model {weights_name(inherited)} was deleted"
+        raise UserError(what, fix="Launch it again from another model")
+    earlier = [f"--recipe={entry.recipe}"] * (recipe_id(recipe) != recipe_id(workspace.recipe))
     overrides = [f"--set={one}" for one in overrides_of(recipe, stage, given)]
-    label = [f"--{key}={value}" for key, value in (("name", request.name), ("note", request.note)) if value]
-    return ["--select", selection_of(recipe, stage, request.evaluates), *overrides, *label]
-
-
-def _find_base(workspace: Workspace, name: str, finished: bool) -> str:
-    """Return the name of the model or checkpoint that a request starts from, if the home still has it."""
-    try:
-        return find_home_model(workspace, name, finished).name
-    except UserError as error:
-        if error.where not in (name, name.partition("@")[0], "--stage"):
-            raise
-        raise _describe_missing_base(name) from error
-
-
-def _describe_missing_base(name: str) -> UserError:
-    return UserError(f"its base model {name} was deleted", fix="Launch it again from another model")
+    return [*earlier, *overrides, *entry.build_request(recipe).format_options()]
