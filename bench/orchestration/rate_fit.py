@@ -75,10 +75,9 @@ def _fit_job(job: str, points: Sequence[Point], cores: int, terms: Sequence[str]
     values = defaultdict[str, dict[str, float]](dict)
     for (key, term), value in zip(columns, nnls(matrix, targets / totals)[0], strict=True):
         values[key][term] = value
-    largest, own = max(points, key=lambda one: one.work.records), values[job]
+    own = values[job]
     own |= _fit_serial(points, own["start"])
     own["warm_up"] = warm_up
-    own["kept"] = largest.measured["kept"] / largest.measured["records"] if largest.work.inputs else 1
     _fit_bytes(job, points, values)
     return {
         key: Rate(**{name: float(f"{one:.3g}") for name, one in some.items()}) for key, some in values.items()

@@ -119,13 +119,13 @@ def plan(
 ) -> None:
     """Estimate a recipe's records, tokens, compute, memory, storage, time and cost, without running it.
 
-    The command checks the pretrained models, lists the sources, reads a few records, and times the networks
-    on this machine. It names the three slowest steps, and how to shorten each. For assets that the home has
-    already built, it uses what those runs measured, and shows the actual time beside the estimate.
+    The command checks the pretrained models, lists the sources, curates a few records, and times the
+    networks on this machine. It names the three slowest steps, and how to shorten each. For assets that the
+    home has already built, it uses what those runs measured, and shows the actual time beside the estimate.
     To plan for data that you do not have yet, use the recipe's `expected` section. If a shipped recipe is
     given no image folder, 100,000 images are assumed.
 
-    For a stage with `readings`, the plan gives the number of steps, and how often each family is read.
+    The plan gives each stage's steps. For a stage with `readings`, it adds how often each family is read.
 
     With `--card` or `--gpus`, a recipe with a fit gets the resolution, model, steps and workers that a run on
     that hardware would choose.
@@ -179,6 +179,7 @@ def plan(
         by_run = _estimate_runs(workspace, rows, cluster, rates, memory.hardware if memory else None)
         warnings = [*unchecked, *_warnings(workspace), *(memory.warnings if memory else ()), *guesses]
     readings = {work.step.key: work.readings for work in works if work.readings}
+    steps = {work.step.key: work.steps for work in works if work.step.job == "train.run"}
     warnings += [line for one in readings.values() for line in one.warnings]
     built = {} if workspace.recipe.expected else took  # With `expected`, the plan is for other data.
     if _is_this_machine(cluster, workspace):
@@ -192,7 +193,7 @@ def plan(
         total = _total(rows)
         whole = total | {"storage_monthly": total["bytes"] / 1e12 * storage_price}
         found = {"cluster": where, "assets": assets, "total": whole, "warnings": warnings}
-        found |= {"slowest": slowest, "notes": notes}
+        found |= {"slowest": slowest, "notes": notes, "steps": steps}
         found["readings"] = {key: {"steps": one.steps, "times": one.times} for key, one in readings.items()}
         print(json.dumps(found | {"memory": memory and memory.as_json(), "runs": by_run}))
         return
@@ -202,7 +203,8 @@ def plan(
     _print_slowest(slowest, total["seconds"])
     _print_serial_work(rows, cluster.runs if any(work.jobs > 2 for work in works) else 1)
     _print_basis(rows, cluster, rates, tflops is None)
-    lengths = (f"{key}: {line}" for key, one in readings.items() for line in one.lines)
+    lengths = [f"{key}: {line}" for key, one in readings.items() for line in one.lines]
+    lengths += [f"{key}: {count:,} steps" for key, count in steps.items() if key not in readings]
     for line in (*notes, *workspace.fit_note.splitlines(), *workspace.notes, *lengths):
         print(line)
     _print_comparison(rows, works, built, cluster)
@@ -525,7 +527,8 @@ def _print_serial_work(rows: Sequence[Estimate], runs: int) -> None:
 def _print_basis(rows: Sequence[Estimate], cluster: Cluster, rates: Rates, assumed: bool) -> None:
     from nextscale.jobs.plan.estimate.hours import ASSUMED_ANSWERS, OTHER_NETWORKS
 
-    print(f"\nCPUs: networks as timed on this machine; other speeds and keep rates as on {rates.machine}")
+    print(f"\nCPUs: networks as timed on this machine; other speeds as on {rates.machine}")
+    print("records: from a sample; assumed to pass the filters that need a model or optical flow")
     print(f"writing: {cluster.write_speed:,g} MB/s; see --write-speed")
     if any(row.gpu_hours for row in rows):
         print(f"GPUs: {cluster.tflops:g} TFLOP/s, {'assumed; see --tflops' if assumed else 'as given'}")

@@ -35,14 +35,16 @@ def recipe_work(recipe: Recipe, rates: Rates, home: str = "", notes: list[str] |
     from nextscale.assets.graph import job_assets
     from nextscale.assets.partitions import SEPARATOR
     from nextscale.jobs.common.fingerprints.pins import apply_pins
-    from nextscale.jobs.plan.estimate.sources import survey
+    from nextscale.jobs.plan.estimate.keep_rates import sample_curation
+    from nextscale.jobs.plan.estimate.sources import survey_source
     from nextscale.jobs.plan.estimate.work import Step, work_of
 
     pinned = apply_pins(home, recipe) if home else recipe
-    sources = {family: survey(pinned, family) for family in recipe.sources.given()}
+    surveys = {family: survey_source(pinned, family) for family in recipe.sources.given()}
+    sources = {family: one.records for family, one in surveys.items()}
     observed = _observe_assets(recipe, rates, home, sources, [] if notes is None else notes) if home else {}
     shares = recipe.share_images is not False
-    steps = (
+    steps = [
         Step(
             key=asset.key,
             job=_name_job(asset),
@@ -57,7 +59,13 @@ def recipe_work(recipe: Recipe, rates: Rates, home: str = "", notes: list[str] |
             observed=observed.get(asset.key),
         )
         for asset in job_assets(pinned)
-    )
+    ]
+    settings, keep_rates = {step.job: step.settings for step in steps}, dict[str, float]()
+    for family, found in surveys.items():
+        job = next((step.job for step in steps if step.key == f"{family}/scored"), "")
+        sources[family], sampled = sample_curation(job, found, settings)
+        keep_rates |= sampled
+    steps = [replace(step, sampled_keep_rate=keep_rates.get(step.job)) for step in steps]
     return work_of(pinned, steps, sources, rates, home)
 
 

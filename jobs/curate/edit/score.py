@@ -73,16 +73,7 @@ THUMBNAILS = ("before", "after")
 
 def run(spec: JobSpec[EditScoreSettings], report: Reporter) -> Manifest:
     """Measure the drop's edits and publish their catalogue. Reject edits that cannot be read or decoded."""
-    source, limits = spec.settings.source, spec.settings.limits
-    measures = Measures(
-        EditRecord,
-        lambda shard: read_edits(source, shard, limits.max_bytes),
-        lambda record, shard: score_row(record, shard, limits),
-        SCORES_SCHEMA,
-        (*THUMBNAILS, EMBEDDED_IMAGES.name),
-        optional=(*COMPARISON_FIELDS, EMBEDDED_IMAGES),
-    )
-    catalogue, files = measure(spec, report, measures, "edits")
+    catalogue, files = measure(spec, report, measures(spec.settings), "edits")
     kept = kept_rows(catalogue)
     measured = {name: kept[name].drop_null() for name in ("changed", "ssim", "psnr", "hash_distance")}
     figures = {
@@ -90,6 +81,19 @@ def run(spec: JobSpec[EditScoreSettings], report: Reporter) -> Manifest:
         "quantiles": {name: quantiles(values) for name, values in measured.items() if len(values)},
     }
     return commit(spec, files, count_rows(catalogue), figures)
+
+
+def measures(settings: EditScoreSettings) -> Measures[EditRecord]:
+    """Bundle the reader, the measuring function and the schema with which a stage measures edits."""
+    source, limits = settings.source, settings.limits
+    return Measures(
+        EditRecord,
+        lambda shard: read_edits(source, shard, limits.max_bytes),
+        lambda record, shard: score_row(record, shard, limits),
+        SCORES_SCHEMA,
+        (*THUMBNAILS, EMBEDDED_IMAGES.name),
+        optional=(*COMPARISON_FIELDS, EMBEDDED_IMAGES),
+    )
 
 
 def score_row(record: EditRecord, shard: Shard, limits: EditLimits) -> dict[str, Any]:

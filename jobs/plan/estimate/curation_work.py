@@ -45,7 +45,14 @@ def estimate_curation(step: Step, found: Records, recipe: Recipe, rates: Rates) 
     """Return a curation step's work apart from its encoders, and the records that the step passes on."""
     rate, share, observed = rates.of(step.job), _count_documents_per_record(step), step.observed
     measured = observed.kept if observed and observed.kept is not None else None
-    kept = found.times(next(one for one in (measured, share, rate.kept) if one is not None))
+    keep_rate = next(
+        one for one in (measured, share, rate.kept, step.sampled_keep_rate, 1) if one is not None
+    )
+    kept = found.times(keep_rate)
+    if step.job == "curate.video.score" and keep_rate > 1:  # The clips divide their video among them.
+        kept = kept.model_copy(
+            update={one: getattr(kept, one) / keep_rate for one in ("kilobytes", "megapixels")}
+        )
     handled, jobs = found if share is None else kept, found.drops if step.by_drop else 1
     answers, extras = _count_answers(step, handled, jobs), dict[str, Amounts]()
     is_shared = step.shares_images and handled.count / jobs * handled.kilobytes * 1e3 >= SMALL_DATASET_BYTES
@@ -99,9 +106,9 @@ def _measure(records: Records) -> Amounts:
 def _find_cropped_fraction(step: Step, found: Records, rates: Rates) -> float:
     """Return the fraction of the photos that captioning crops to their main subject."""
     crops, key = step.settings.crops, f"{CAPTION}+crop"
-    if not (crops and crops.crop and key in rates.jobs):
+    if not (crops and crops.crop and (fraction := rates.of(key).kept)):
         return 0
-    return rates.of(key).kept * (1 if crops.crop_captioned else 1 - found.captioned)
+    return fraction * (1 if crops.crop_captioned else 1 - found.captioned)
 
 
 def _apply_captioning(records: Records, answers: float, cropped: float, growth: float) -> Records:

@@ -37,8 +37,8 @@ class Rate(BaseModel):
     """The core-seconds per record that the job's driver spends, and that more workers do not shorten."""
     serial_per_shard: float = 0
     """The driver's further core-seconds for each work unit."""
-    kept: float = 1
-    """The number of records that the job outputs for each record that it reads."""
+    kept: float | None = None
+    """A fixed keep rate, which replaces a sampled one. For a part, the fraction of the records it handles."""
     bytes: float = 0
     """The output bytes per record, not counting copies of images."""
     growth: float = 1

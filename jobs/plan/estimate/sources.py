@@ -6,12 +6,12 @@ Nothing is written, and no image is downloaded from a URL list.
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import partial
 from itertools import groupby, islice
 from operator import attrgetter
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, NamedTuple
 
 import numpy as np
 
@@ -40,7 +40,7 @@ SHARDS, RECORDS = 4, 16
 """The sample for each part of a source: the first `RECORDS` records of `SHARDS` evenly spaced shards."""
 
 _SIZED, _SIZED_SHARDS, _MOST_APART = 96, 12, 4
-"""The sample for image sizes: the number of images, the number of shards, and the largest stride.
+"""The number of images whose sizes are sampled, and the most shards and the largest stride of a sample.
 
 The stride skips neighbouring images in a folder, which tend to be alike.
 """
@@ -49,7 +49,19 @@ _MAX_BYTES = 1 << 30
 _SIZES = ("kilobytes", "megapixels", "text_tokens", "captioned")
 
 
+class Survey(NamedTuple):
+    """The estimated size of a source, and the shards that can be read without downloading images."""
+
+    records: Records
+    shards: Sequence[Shard] = ()
+
+
 def survey(recipe: Recipe, family: Family) -> Records:
+    """Return only the size of a family's source; see `survey_source`."""
+    return survey_source(recipe, family).records
+
+
+def survey_source(recipe: Recipe, family: Family) -> Survey:
     """Estimate the record count and mean record size of a family's source, unless `expected` states them.
 
     Raises:
@@ -60,9 +72,9 @@ def survey(recipe: Recipe, family: Family) -> Records:
     )
 
     if family in recipe.expected:
-        return _apply_shard_sizes(recipe.expected[family], getattr(recipe.sources, family))
+        return Survey(_apply_shard_sizes(recipe.expected[family], getattr(recipe.sources, family)))
     if getattr(recipe.sources, family) == BASE_FAMILY and BASE_FAMILY in recipe.expected:
-        return _apply_shard_sizes(recipe.expected[BASE_FAMILY], recipe.sources.t2i)
+        return Survey(_apply_shard_sizes(recipe.expected[BASE_FAMILY], recipe.sources.t2i))
     source = recipe.sources.given()[family]
     if plugins := _plugins_of(source):
         fix = f"Say how many records to expect: --set expected.{family}.count=10000"
@@ -76,7 +88,12 @@ def survey(recipe: Recipe, family: Family) -> Records:
         [_survey_part(family, source, list(own), text) for _, own in groupby(shards, attrgetter("part"))]
     )
     drops = math.ceil(len(shards) / source.drop_shards)
-    return found.model_copy(update={"per_shard": found.count / len(shards), "per_drop": found.count / drops})
+    sizes = {"per_shard": found.count / len(shards), "per_drop": found.count / drops}
+    return Survey(found.model_copy(update=sizes), _without_url_lists(source, shards))
+
+
+def _without_url_lists(source: Source, shards: list[Shard]) -> list[Shard]:
+    return [shard for shard in shards if not fetch_of(part_of(source, shard.part))]
 
 
 def _apply_shard_sizes(expected: Records, source: object) -> Records:
@@ -97,17 +114,28 @@ def shorter_sides(source: Source, max_bytes: int) -> list[int]:
     Raises:
         UserError: the source is empty, or cannot be reached.
     """
-    shards = list_shards(BASE_FAMILY, source)
-    shards = [shard for shard in shards if not fetch_of(part_of(source, shard.part))]
-    spread = shards[:: max(1, math.ceil(len(shards) / _SIZED_SHARDS))]
-    sides = []
-    for shard in spread:
-        wanted = _SIZED // len(spread)
-        step = min(max(1, shard.records // wanted), _MOST_APART)
-        for record in islice(read.read_pictures(source, shard, max_bytes), 0, wanted * step, step):
-            with suppress(DecodeError):
-                sides.append(shorter_side(record.image or b""))
+    shards, sides = _without_url_lists(source, list_shards(BASE_FAMILY, source)), []
+    for record, _ in sample_records(lambda one: read.read_pictures(source, one, max_bytes), shards, _SIZED):
+        with suppress(DecodeError):
+            sides.append(shorter_side(record.image or b""))
     return sides
+
+
+def sample_records[R](
+    read_shard: Callable[[Shard], Iterator[R]], shards: Sequence[Shard], count: int, stride: int = _MOST_APART
+) -> Iterator[tuple[R, Shard]]:
+    """Yield up to `count` records from evenly spaced shards, at most `stride` apart, each with its shard."""
+    spread = spread_shards(shards, count)
+    for shard in spread:
+        wanted = count // len(spread)
+        step = min(max(1, shard.records // wanted), stride)
+        for record in islice(read_shard(shard), 0, wanted * step, step):
+            yield record, shard
+
+
+def spread_shards(shards: Sequence[Shard], count: int) -> Sequence[Shard]:
+    """Return up to `count` evenly spaced shards, and never more than a sample may open."""
+    return shards[:: max(1, math.ceil(len(shards) / min(count, _SIZED_SHARDS)))]
 
 
 def merged(parts: Sequence[Records]) -> Records:
@@ -128,7 +156,7 @@ def _survey_part(family: Family, source: Source, shards: list[Shard], text: Text
         # bytes.
         one = sorted(uncounted, key=_bytes)[len(uncounted) // 2]
         count += sum(1 for _ in reader(source, one, _MAX_BYTES)) * sum(map(_bytes, uncounted)) / _bytes(one)
-    spread = shards[:: math.ceil(len(shards) / SHARDS)]
+    spread = spread_shards(shards, SHARDS)
     sample = (record for shard in spread for record in islice(reader(source, shard, _MAX_BYTES), RECORDS))
     sizes = [size for record in sample if (size := _sizes(record, text))]
     found = Records(count=count, **dict(zip(_SIZES, np.mean(sizes, axis=0), strict=True)) if sizes else {})

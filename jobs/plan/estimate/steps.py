@@ -29,6 +29,8 @@ class Step:
     """Whether the asset refers to the images in its inputs' documents, instead of copying them."""
     observed: Observed | None = None
     """The costs per record that the home's runs have measured for the asset, if there are any."""
+    sampled_keep_rate: float | None = None
+    """The records that the asset outputs per input record, in a sample of the source, if it was sampled."""
 
 
 @dataclass(frozen=True)
@@ -59,6 +61,8 @@ class Work:
     """Whether the partitions' jobs must run one after another."""
     readings: ReadingReport | None = None
     """How often a training with `readings` reads each family."""
+    steps: int = 0
+    """The number of optimizer steps, if the asset trains a stage of the transformer."""
     megabytes: float = 0
     """The total size of the files that the asset reads."""
     extras: tuple[tuple[str, Amounts], ...] = ()

@@ -48,6 +48,7 @@ from nextscale.jobs.plan.estimate.networks import (
     transformer_step,
     vision_transformer_pass,
 )
+from nextscale.jobs.plan.estimate.pack_counts import estimate_pack_tokens
 from nextscale.jobs.plan.estimate.rates import Amounts, Rates
 from nextscale.jobs.plan.estimate.settings import Records
 from nextscale.jobs.plan.estimate.sources import merged
@@ -418,21 +419,22 @@ class _Flow:
             small = self._decode_small(stage.level)
             passes += [(previews, small)] if small else self._count_previews([stage.level], previews)
         work = _training(step, documents, passes, stage.workers, stage.threads)
-        steps = stage.steps or math.ceil(tokens / (room * stage.packs_per_step))
+        steps = stage.steps or math.ceil(
+            tokens / self._count_pack_tokens(stage, weights) / stage.packs_per_step
+        )
         sized = step.settings.model_copy(update={"stage": stage.model_copy(update={"steps": steps})})
         learner = describe_learner(self._recipe, self._config, sized.stage_name, stage)
         size = estimate_training_bytes(learner, count_checkpoints(sized))
-        return replace(work, tokens=tokens, readings=readings, bytes=size)
+        return replace(work, tokens=tokens, readings=readings, bytes=size, steps=steps)
 
     def _choose_tokens(self, name: str, is_capped: bool = True) -> dict[str, float]:
         """Estimate the training tokens that a stage packs of each of its own portions that has data."""
         stage = self._recipe.stages[name]
-        available = {one: tokens for one, tokens in self._count_available(stage).items() if tokens}
+        available = self._count_trainable(stage)
         if not available:
             return {}
         mixture = {one: stage.mixture[one] for one in available}
         wanted = choose_tokens(available, mixture, stage.packing, find_rebalancing(self._recipe, name))
-        wanted = {one: tokens * (1 - stage.packing.held_out) for one, tokens in wanted.items()}
         return cap_tokens(wanted, stage.packing) if is_capped else wanted
 
     def _describe_packs(self, name: str) -> dict[str, Any] | None:
@@ -445,14 +447,13 @@ class _Flow:
         rebalancing = find_rebalancing(self._recipe, name)
         if not (wanted and rebalancing):
             return None
-        every = self._count_available(own)
-        available = {one: every[one] * (1 - stage.packing.held_out) for one in wanted}
+        available = self._count_trainable(own)
         mixture = {one: own.mixture[one] for one in wanted}
         capped = 1 - sum(wanted.values()) / sum(self._choose_tokens(name, is_capped=False).values())
         # Replay images fill their share of every pack.
         tokens = sum(wanted.values()) * sum(stage.mixture.values()) / sum(own.mixture.values())
         return {
-            "packs": tokens / (stage.packing.max_tokens * stage.packing.fill),
+            "packs": tokens / self._count_pack_tokens(own, wanted),
             "tokens": tokens,
             USAGE: describe_usage(available, wanted, mixture, rebalancing).model_dump(),
             **({CAPPED: capped} if capped else {}),
@@ -674,6 +675,21 @@ class _Flow:
     def _epoch_tokens(self, name: str) -> float:
         """Estimate the number of training tokens in one epoch of a stage."""
         return sum(self._choose_tokens(name).values())
+
+    def _count_pack_tokens(self, stage: Stage, weights: Mapping[str, float]) -> float:
+        """Estimate the mean number of tokens in a stage's packs, if its portions have these weights."""
+        used = {name: one for name, one in stage.portions.items() if weights.get(name)}
+        documents = [self._document(str(one.family), str(one.level)) for one in used.values()]
+        return estimate_pack_tokens(documents, [weights[name] for name in used], stage.packing, self._config)
+
+    def _count_trainable(self, stage: Stage) -> dict[str, int]:
+        """Estimate the tokens that are not held out, for each portion of a stage's mixture that has any."""
+        packing, found = stage.packing, {}
+        for name, tokens in self._count_available(stage).items():
+            documents = merged(self._documents[str(stage.portions[name].family)]).count
+            held_out = max(packing.held_out, min(0.5, packing.min_held_out / max(1, documents)))
+            found[name] = round(tokens * (1 - held_out))
+        return {name: tokens for name, tokens in found.items() if tokens}
 
     def _count_available(self, stage: Stage) -> dict[str, int]:
         """Estimate the number of tokens in each portion of a stage's mixture, without repeats."""
