@@ -67,6 +67,7 @@ def test_a_picture_that_is_only_read_counts_as_the_model_reads_it() -> None:
         stage = "{sft: {level: demo, epochs: 1, learning_rate: 1, packing: {max_tokens: 640}}}"
         changes = [f"stages={stage}", f"stages.sft.mixture={{{family}: 1}}", f"model.context_mode={mode}"]
         few = [
+            "evaluation.stages=[]",
             "sources.video.count=1",
             "sources.t2i.count=8",
             "sources.edit.count=8",
