@@ -7,6 +7,7 @@ response.
 from __future__ import annotations
 
 import base64
+import re
 import secrets
 from collections.abc import Iterator, Sequence
 from functools import cached_property
@@ -15,6 +16,7 @@ from typing import Annotated, Any, ClassVar, Literal, Self
 from fastapi import UploadFile
 from PIL import Image, ImageOps
 from pydantic import AfterValidator, BaseModel, ConfigDict, Field, create_model, model_validator
+from pydantic_core import PydanticCustomError
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.common.formats.placeholders import IMAGE_MARK
@@ -69,6 +71,14 @@ def _with_sampling_fields(body: type[BaseModel]) -> type[BaseModel]:
     return create_model(body.__name__, __base__=body, __module__=__name__, __doc__=body.__doc__, **fields)
 
 
+def _require_size(size: str) -> str:
+    if not re.fullmatch("auto|[1-9][0-9]{0,4}x[1-9][0-9]{0,4}", size):
+        raise PydanticCustomError(
+            "size", "must be auto, or a width and a height of at least 1, such as 64x64"
+        )
+    return size
+
+
 @_with_sampling_fields
 class Body(BaseModel):
     """The fields that all request bodies share, including the sampling options."""
@@ -79,7 +89,7 @@ class Body(BaseModel):
     model: str | None = None
     n: int = Field(default=1, ge=1, le=16)
     seed: int = Field(default_factory=lambda: secrets.randbits(31), ge=0)
-    size: str = Field(default="auto", pattern=r"^(auto|[1-9][0-9]{0,4}x[1-9][0-9]{0,4})$")
+    size: Annotated[str, AfterValidator(_require_size)] = "auto"
     stream: bool = False
     negative_prompt: Prompt = ""
     guidance_scale: Guidance | None = None

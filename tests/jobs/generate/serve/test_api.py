@@ -117,6 +117,7 @@ def test_bad_requests_are_told_why(client: openai.OpenAI, circle: bytes) -> None
     for call, options, status, words in [
         (draw, {"prompt": "a", "model": "bultin"}, 404, "Models: builtin"),
         (draw, {"prompt": "a", "size": "5000x64", "stream": True}, 400, "size: is too large"),
+        (draw, {"prompt": "a", "size": "0x0"}, 400, "size: must be auto, or a width and a height"),
         (draw, {"prompt": "a", "n": 10_000}, 400, "n: Input should be less"),
         (draw, {"prompt": " "}, 400, "is empty"),
         (draw, {"prompt": "x " * 50_000}, 400, "shorten the prompt"),
