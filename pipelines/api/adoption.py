@@ -35,7 +35,7 @@ def find_adopted_recipe(model: StoredModel) -> Recipe:
     own = model.workspace.recipe
     if model.stored.is_current:
         return own
-    return model.stored.recipe.model_copy(update={"forgotten": own.forgotten})
+    return model.stored.recipe.model_copy(update={"forgotten": own.forgotten, "nightly": own.nightly})
 
 
 def adopt_model(model: StoredModel, keep_settings: bool = False, dry_run: bool = False) -> dict[str, Any]:

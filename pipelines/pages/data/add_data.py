@@ -6,7 +6,6 @@ comes from the server's own inspection.
 
 from __future__ import annotations
 
-import json
 import secrets
 import threading
 from collections import OrderedDict
@@ -25,7 +24,7 @@ from nextscale.pipelines.pages.common.snapshot import Snapshot
 from nextscale.pipelines.pages.site import Here, Site, link
 from nextscale.pipelines.pages.training.queue_entry import QueueEntry
 from nextscale.pipelines.workspace.home import Workspace, resume
-from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
+from nextscale.pipelines.workspace.schedule import draft_with_schedule
 from nextscale.pipelines.workspace.work_estimate import duration, estimate_seconds
 
 if TYPE_CHECKING:
@@ -166,11 +165,9 @@ def _find(site: Site, token: str) -> _Inspection:
 def _draft(site: Site, token: str, number: int, downloads: bool) -> Workspace:
     if not 0 <= number < len(offers := _find(site, token).offers) or offers[number].problem:
         raise HTTPException(404, "There is no such recipe.")
-    # The schedule stays switched on under another recipe, so it must keep its time too.
-    times = resume(site.home.uri).recipe.nightly.model_dump(exclude_defaults=True)
-    kept = [f"nightly.{key}={json.dumps(value)}" for key, value in times.items() if offers[number].recipe]
-    overrides = [*offers[number].overrides, *kept]
-    return draft_with_fit(site.home.uri, offers[number].recipe, overrides, downloads=downloads)
+    return draft_with_schedule(
+        site.home.uri, offers[number].recipe, offers[number].overrides, downloads=downloads
+    )
 
 
 def _select_curation(workspace: Workspace) -> str:

@@ -107,7 +107,7 @@ def _make_room(stage: Stage, steps: int) -> Packing:
 
 
 def find_own_recipe(model: StoredModel) -> Recipe:
-    """Return a model's recipe with the home's takedowns, and with the present location of each source.
+    """Return a model's recipe with the home's takedowns and schedule, and each source's present location.
 
     Raises:
         UserError: the recipe was not recorded.
@@ -123,9 +123,8 @@ def find_own_recipe(model: StoredModel) -> Recipe:
         for family, source in current.sources.given().items()
         if family in own and as_compared(own[family]) == as_compared(source)
     }
-    return recipe.model_copy(
-        update={"sources": recipe.sources.model_copy(update=moved), "forgotten": current.forgotten}
-    )
+    kept = {"forgotten": current.forgotten, "nightly": current.nightly}
+    return recipe.model_copy(update={"sources": recipe.sources.model_copy(update=moved), **kept})
 
 
 def extend_stage(recipe: Recipe, stage: str, steps: int, **changes: Any) -> Recipe:
