@@ -32,6 +32,10 @@ class StoppedError(UserError):
     """A job ended early because somebody asked it to stop. It is reported as stopped, not as failed."""
 
 
+class AccessDeniedError(UserError):
+    """The user lacks the permission or the credentials for a file or a bucket."""
+
+
 def is_interrupt(error: BaseException) -> bool:
     """Return whether Ctrl-C caused an error.
 

@@ -59,9 +59,6 @@ def find_full_disk(error: BaseException, where: str = "", variable: str = "") ->
     for one in explained:
         if isinstance(one, DiskFullError):
             return one
-        # An error can lose its class on the way from another process.
-        if one.what in (_FULL, _FAILING, _TOO_LARGE):
-            return DiskFullError(*one.args)
     for cause in causes:
         if what := _describe_problem(cause):
             quoting = (one for one in explained if any(os.strerror(n) in one.what for n in _PROBLEMS))

@@ -14,7 +14,7 @@ from typing import Any
 import fsspec
 from fsspec.asyn import sync
 
-from nextscale.infra.errors import UserError, one_line
+from nextscale.infra.errors import AccessDeniedError, UserError, one_line
 from nextscale.infra.files import hub_datasets
 
 # fmt: off
@@ -161,7 +161,7 @@ def explain(uri: str, error: BaseException) -> UserError:
     if says("InvalidObjectState", "BlobArchived"):
         return UserError("the object is archived", uri, "Restore it, then run again")
     if isinstance(error, PermissionError) or says(*_DENIED):
-        return UserError("access denied", uri, _CREDENTIALS[scheme])
+        return AccessDeniedError("access denied", uri, _CREDENTIALS[scheme])
     if name in _NETWORK_ERRORS:
         who, what = (
             ("S3 endpoint", "AWS_ENDPOINT_URL and the network")

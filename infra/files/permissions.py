@@ -10,7 +10,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
 
-from nextscale.infra.errors import UserError
+from nextscale.infra.errors import AccessDeniedError, UserError
 
 
 def nearest_existing(path: Path) -> Path:
@@ -29,19 +29,21 @@ def explain_unwritable(path: Path, scope: Path | None = None, problem: str = "ac
     """
     status, target = path.stat(), shlex.quote(str(scope or path))
     if os.statvfs(path).f_flag & os.ST_RDONLY:
-        return UserError(
+        return AccessDeniedError(
             f"{problem} (its disk is mounted read-only)", str(scope or path), "Choose another place"
         )
     owner, groups, option = _user_name(status.st_uid), {os.getegid(), *os.getgroups()}, " -R" if scope else ""
     what = f"{problem} (this {'folder' if path.is_dir() else 'file'} belongs to {owner})"
     if status.st_uid == os.geteuid():
-        return UserError(what, str(path), f"Choose another place, or run: chmod{option} u+rwX {target}")
+        return AccessDeniedError(
+            what, str(path), f"Choose another place, or run: chmod{option} u+rwX {target}"
+        )
     command = f"chmod{option} g+rwX {target}"
     if status.st_gid not in groups:
         shared = (scope or path).stat().st_gid
         group = _group_name(shared) if shared in groups else "YOUR_GROUP"
         command = f"chgrp{option} {group} {target} && {command}"
-    return UserError(what, str(path), f"Choose another place, or ask {owner} to run: {command}")
+    return AccessDeniedError(what, str(path), f"Choose another place, or ask {owner} to run: {command}")
 
 
 @contextmanager

@@ -29,7 +29,7 @@ from typing import IO, Any, cast
 
 import fsspec
 
-from nextscale.infra.errors import UserError
+from nextscale.infra.errors import AccessDeniedError, UserError
 from nextscale.infra.files import held_files, hub_datasets, object_stores
 from nextscale.infra.files.full_disk import DiskFullError, explain_full_disk, find_full_disk, scratch_folder
 from nextscale.infra.files.permissions import explain_denied_writes
@@ -494,7 +494,9 @@ def _explain_local(uri: str, error: Exception) -> Exception:
     if full := find_full_disk(error, uri):
         return DiskFullError(full.what, uri, full.fix)
     if isinstance(error, PermissionError):
-        return UserError("access denied", _denied_path(uri, error), "Check the file's owner and permissions")
+        return AccessDeniedError(
+            "access denied", _denied_path(uri, error), "Check the file's owner and permissions"
+        )
     if isinstance(error, OSError) and error.errno == errno.EROFS:
         return UserError("the disk is read-only", uri, "Choose another place")
     return error

@@ -269,9 +269,13 @@ def _read(uri: str, stream: IO[bytes], columns: list[str] | None = None) -> tupl
         raise _damaged_manifest_error(uri, error) from error
 
 
+class DamagedManifestError(UserError):
+    """An output's manifest exists, but cannot be read."""
+
+
 def _damaged_manifest_error(uri: str, error: Exception) -> UserError:
     path = storage.join(uri, MANIFEST)
-    return UserError(f"the manifest is damaged ({error})", path, "Remove its folder and run again")
+    return DamagedManifestError(f"the manifest is damaged ({error})", path, "Remove its folder and run again")
 
 
 def input_hashes(inputs: Mapping[str, Sequence[str]]) -> dict[str, list[str]]:

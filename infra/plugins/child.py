@@ -26,7 +26,7 @@ from typing import Any, NoReturn
 from nextscale.infra.errors import UserError
 from nextscale.infra.files.full_disk import DiskFullError, find_full_disk
 from nextscale.infra.hardware.out_of_memory import is_out_of_memory
-from nextscale.infra.plugins.return_values import BadValueError, as_list, describe_value
+from nextscale.infra.plugins.return_values import BadValueError, NoValueError, as_list, describe_value
 
 Frames = tuple[tuple[str, int], ...]
 """A stack trace as `(file, line)` pairs, with the innermost frame first."""
@@ -40,6 +40,8 @@ class Problem:
     frames: Frames = ()
     is_misshapen: bool = False
     """Whether the plug-in failed by not returning exactly one value per input of its batch."""
+    is_declined: bool = False
+    """Whether the plug-in returned None or NaN in place of a number."""
     is_out_of_memory: bool = False
     refusal: tuple[str, str, str] | None = None
     """The message, location and advice of the `UserError` that the plug-in raised; None for other failures.
@@ -232,7 +234,7 @@ def _check_value(check: Callable[[Any], Any], value: Any, generator: Any = None)
     except BadValueError as error:
         if frame := getattr(generator, "gi_frame", None):
             return Problem(f"yielded {error}", ((frame.f_code.co_filename, frame.f_lineno),))
-        return Problem(f"returned {error}")
+        return Problem(f"returned {error}", is_declined=isinstance(error, NoValueError))
 
 
 def _describe_exception(error: BaseException) -> Problem:

@@ -66,6 +66,8 @@ class PluginError(UserError):
     """
     cause: str = "raised"
     """The kind of failure: `raised`, `misshapen` (wrong number of values), `hung`, `died` or `memory`."""
+    is_declined: bool = False
+    """Whether the plug-in returned None or NaN in place of a number, rather than failed."""
     refusal: tuple[str, str, str] | None = None
     """The message, location and advice of the `UserError` that the plug-in raised; None for other failures.
     """
@@ -293,6 +295,7 @@ class Host:
             cause, fix = "memory", f"{change} or make it need less, then run again: finished work is kept"
         error = PluginError(what.removesuffix("."), os.path.join(folder or "", at), fix)
         error.detail, error.cause, error.refusal = f"{at}: {what}", cause, problem.refusal
+        error.is_declined = problem.is_declined
         return error
 
     def _relative_plugin_path(self, file: str) -> str | None:

@@ -16,6 +16,10 @@ class BadValueError(Exception):
     """A plug-in returned a value of the wrong type or shape."""
 
 
+class NoValueError(BadValueError):
+    """A plug-in returned None or NaN in place of a number."""
+
+
 def describe_value(value: object) -> str:
     """Describe a value briefly for an error message, without memory addresses that differ between runs."""
     if value is None or isinstance(value, str | bytes | int | float):
@@ -44,13 +48,14 @@ def number(value: Any) -> float:
     while isinstance(plain, list | tuple) and len(plain) == 1:
         plain = plain[0]
     if isinstance(plain, str | bytes) or not hasattr(plain, "__float__"):
-        raise BadValueError(f"{describe_value(value)}, not a number")
+        raise (NoValueError if value is None else BadValueError)(f"{describe_value(value)}, not a number")
     try:
         found = float(plain)
     except OverflowError, TypeError, ValueError:
         found = math.inf
     if not math.isfinite(found):
-        raise BadValueError(f"{describe_value(plain)}, not a finite number")
+        kind = NoValueError if math.isnan(found) else BadValueError
+        raise kind(f"{describe_value(plain)}, not a finite number")
     return found
 
 

@@ -11,11 +11,6 @@ from nextscale.infra.plugins.host import Host, PluginError
 from nextscale.infra.plugins.return_values import number
 
 
-def is_declined(error: PluginError) -> bool:
-    """Return whether an image has no score because the plug-in returned NaN or None, rather than failed."""
-    return error.what.startswith(("returned nan,", "returned None,"))
-
-
 def score_with_plugin(
     host: Host,
     images: Sequence[Image.Image],

@@ -45,7 +45,7 @@ from nextscale.jobs.curate.understanding.read import Recogniser
 from nextscale.jobs.generate.output_files import png_bytes
 from nextscale.jobs.reinforce.colours import embed_colours
 from nextscale.jobs.reinforce.detector import Detector
-from nextscale.jobs.reinforce.judge_plugin import is_declined, score_with_plugin
+from nextscale.jobs.reinforce.judge_plugin import score_with_plugin
 from nextscale.jobs.reinforce.prompts import Prompt, Reference, open_picture
 from nextscale.jobs.reinforce.reward_encoders import CACHED_PROMPTS, RewardEncoders, SharedEncoder
 from nextscale.jobs.reinforce.settings import (
@@ -465,7 +465,7 @@ class _PluginJudge(Judge):
     def __call__(self, prompt: Prompt, pictures: Pictures, /) -> list[Score]:
         conditions = [open_picture(image) for image in prompt.images]
         return [
-            Score(math.nan, problem=one.detail, is_declined=is_declined(one))
+            Score(math.nan, problem=one.detail, is_declined=one.is_declined)
             if isinstance(one, PluginError)
             else Score(one)
             for one in score_with_plugin(self._host, pictures, prompt.text, _metadata(prompt), conditions)

@@ -35,7 +35,7 @@ def commit_files(home: str, files: Mapping[str, bytes]) -> None:
     except UserError as error:
         for one in staged:
             storage.tidy(one)
-        raise UserError(
+        raise type(error)(
             error.what, uri if error.where == _locate_staged(uri) else error.where, error.fix
         ) from error
     move_staged_files(home, paths)

@@ -12,7 +12,7 @@ from pathlib import Path
 from nextscale.assets.home import home_file
 from nextscale.assets.home.history.recipes import CURRENT
 from nextscale.infra.config.settings import dagster_home
-from nextscale.infra.errors import UserError
+from nextscale.infra.errors import AccessDeniedError, UserError
 from nextscale.infra.files import held_files, storage
 from nextscale.infra.files.full_disk import explain_full_disk
 from nextscale.infra.outputs.formats import NewerFormatError
@@ -69,9 +69,7 @@ def _migrate(home: str, is_read_only: bool) -> None:
     try:
         if not is_read_only:
             commit_files(home, files)
-    except UserError as error:
-        if "access denied" not in error.what:  # Only a write shows that a bucket is read-only.
-            raise
+    except AccessDeniedError:  # Only a write shows that a bucket is read-only.
         is_read_only = True
     if is_read_only:
         held_files.FILES.update(files)

@@ -20,9 +20,8 @@ from nextscale.assets.home.locate import Place
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.assets.partitions import SEPARATOR
-from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
-from nextscale.infra.outputs.manifest import INPUTS, MANIFEST
+from nextscale.infra.outputs.manifest import INPUTS, MANIFEST, DamagedManifestError
 from nextscale.jobs.common.recipe import Recipe
 
 AREAS = ("curated", "tokens", "packs", removed_packs.AREA, "checkpoints", "evals")
@@ -125,9 +124,7 @@ def _is_readable(project: Project, folder: str) -> bool:
     """
     try:
         project.find_manifest(folder)
-    except UserError as error:
-        if not error.what.startswith("the manifest is damaged"):
-            raise
+    except DamagedManifestError as error:
         storage.warn_once(f"{folder} is skipped: {error.what}")
         return False
     return True

@@ -16,6 +16,7 @@ import torch.distributed as dist
 from torch import Tensor
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.files.full_disk import DiskFullError
 
 T = TypeVar("T")
 
@@ -52,6 +53,10 @@ class Pause:
 
 class SharedError(UserError):
     """An error raised in all processes at once, so that the loop can return it instead of being restarted."""
+
+
+class _SharedDiskFullError(SharedError, DiskFullError):
+    """A full disk that one process has met, as all processes raise it."""
 
 
 Ending = UserError | Pause | None
@@ -137,7 +142,8 @@ class World:
         try:
             result = work() if self.rank == 0 else None
         except UserError as error:
-            raise self.from_first(SharedError(*error.args)) from error
+            kind = _SharedDiskFullError if isinstance(error, DiskFullError) else SharedError
+            raise self.from_first(kind(*error.args)) from error
         if isinstance(result := self.from_first(result), SharedError):
             raise result
         return cast(T, result)

@@ -55,8 +55,7 @@ _REJECTION_PATTERNS = {
     "max_tokens": "max_completion_tokens",
     "temperature": "temperature",
     "seed": "seed",
-    # Servers word this error in many ways, so any invalid request is retried without the parameter.
-    "response_format": "^HTTP (400|422)|response_format|schema|grammar",
+    "response_format": "response_format|schema|grammar",
 }
 """The parameters that some servers reject, each with a regular expression that matches the server's error."""
 
@@ -81,6 +80,8 @@ class Outcome[A: BaseModel]:
     wait: float | None = None
     detail: str = ""
     model: str = ""
+    status: int | None = None
+    """The HTTP status with which the server has answered a failed request."""
     raw: str | None = None
     """The model's raw output, including its reasoning."""
 
@@ -195,7 +196,11 @@ class Client:
                 name for name in _REJECTION_PATTERNS if name in body and name not in self._settings.extra_body
             ]
             blamed = [name for name in ours if re.search(_REJECTION_PATTERNS[name], outcome.detail)]
-            if not blamed or not outcome.detail.startswith("HTTP"):
+            # Servers word this error in many ways, so any invalid request is retried without the parameter.
+            blamed += (
+                ["response_format"] if "response_format" in ours and outcome.status in (400, 422) else []
+            )
+            if not blamed or outcome.status is None:
                 break
             rejected.add(blamed[0])
         # Only a successful reply proves that the parameters caused the error, and not the question.
@@ -378,11 +383,11 @@ def read_error(error: Exception, settings: OpenAiEndpoint, key: str) -> Outcome[
         return Outcome(problem="unreachable", detail=detail)
     _raise_if_fatal(error, settings, detail)
     if error.code in _FILTERED:
-        return Outcome(problem="refused", detail=detail)
+        return Outcome(problem="refused", detail=detail, status=error.status_code)
     if error.status_code >= 500 or error.status_code in _RETRY_STATUSES:
         wait = _retry_after(error.response.headers, settings)
-        return Outcome(problem="unreachable", detail=detail, wait=wait)
-    return Outcome(problem="no_answer", detail=detail)
+        return Outcome(problem="unreachable", detail=detail, wait=wait, status=error.status_code)
+    return Outcome(problem="no_answer", detail=detail, status=error.status_code)
 
 
 def _raise_if_fatal(error: APIStatusError, settings: OpenAiEndpoint, detail: str) -> None:

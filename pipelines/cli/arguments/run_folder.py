@@ -133,13 +133,16 @@ def _advise_on_missing(uri: str) -> str:
 
 def _advise(error: UserError, uri: str) -> UserError:
     """Return an error of `read_folder` with a remedy that needs no option that only `inspect` has."""
+    from nextscale.jobs.ingest.sources.survey.mapping_advice import UnrecognisedError
+
     fix, inspect = error.fix, f"nextscale inspect {shlex.quote(uri)}"
-    if "columns" in fix and "--set" in fix:
-        fix = f"To map its columns, run: {inspect}"
-    elif "--kind" in fix and "Use --family" in fix:
-        fix = "Leave out --family"
-    elif "--kind" in fix:
-        fix = "Name a folder with images, videos, edits or texts; docs/guide/sources.md lists the layouts"
+    if isinstance(error, UnrecognisedError):
+        if error.has_table:
+            fix = f"To map its columns, run: {inspect}"
+        elif error.has_other_family:
+            fix = "Leave out --family"
+        else:
+            fix = "Name a folder with images, videos, edits or texts; docs/guide/sources.md lists the layouts"
     return UserError(error.what, error.where or uri, fix or f"For the details, run: {inspect}")
 
 

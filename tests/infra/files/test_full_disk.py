@@ -9,6 +9,7 @@ import tarfile
 import traceback
 import zipfile
 from contextlib import closing, contextmanager
+from functools import partial
 
 import av
 import duckdb
@@ -30,6 +31,7 @@ from nextscale.infra.files.full_disk import (
     is_disk_full,
     scratch_folder,
 )
+from nextscale.jobs.common.training.process_group import ALONE, SharedError
 
 NOISE = np.random.default_rng(0).integers(256, size=(256, 256, 3), dtype=np.uint8)
 ROOM = 40_000
@@ -157,3 +159,13 @@ def test_a_scratch_folder_names_tmpdir_even_within_a_job(full_disk, monkeypatch)
     ):
         save_file({"zeros": np.zeros(1 << 20)}, f"{folder}/file")
     assert not list(full_disk.iterdir())
+
+
+def test_a_full_disk_of_the_first_training_process_stays_a_full_disk_in_all():
+    def fail(error):
+        raise error
+
+    for error, is_full in ((DiskFullError("no room"), True), (UserError("the disk is full"), False)):
+        with pytest.raises(SharedError) as caught:
+            ALONE.on_first(partial(fail, error))
+        assert is_disk_full(pickle.loads(pickle.dumps(caught.value))) == is_full

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from itertools import islice
 from typing import cast
 
+from nextscale.infra.errors import UserError
 from nextscale.infra.files.storage import FileInfo
 from nextscale.jobs.ingest.sources.mapped.cells import list_columns
 from nextscale.jobs.ingest.sources.settings import Columns, TableSource
@@ -17,6 +18,15 @@ from nextscale.jobs.ingest.sources.tabular.columns import format_columns
 _USUAL_ROLES = ("caption", "images")
 """The optional roles that most tables have, and that the suggested mapping therefore includes."""
 _OPENED = 8
+
+
+class UnrecognisedError(UserError):
+    """No source could be proposed for a folder. The error's advice names options of `nextscale inspect`."""
+
+    has_table: bool = False
+    """Whether the folder has a table that a mapping of its columns could read."""
+    has_other_family: bool = False
+    """Whether the folder has data, but of another family than the user has named."""
 
 
 def advise_mapping(files: Sequence[FileInfo], family: str) -> str | None:
