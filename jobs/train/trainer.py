@@ -202,7 +202,8 @@ class StageTrainer:
         return UserError(
             f"{what} at step {step + 1}, packs {named}{others}",
             f"training of {self._task.settings.stage_name!r}",
-            f"Resume with a lower rate: stages.{self._task.settings.stage_name}.changes: {change}{good}",
+            "Launch it again with a lower learning rate, or resume with a lower rate: "
+            f"stages.{self._task.settings.stage_name}.changes: {change}{good}",
         )
 
     def publish(self, rows: list[Row]) -> None:

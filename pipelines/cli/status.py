@@ -228,11 +228,12 @@ def _read_output_details(project: Project, output: StageStatus) -> dict[str, Any
     }
 
 
-def _describe(running: bool, step: int, steps: int | None, seconds_left: float | None) -> str:
+def _describe(running: bool, step: int, steps: int | None, seconds_left: float | None, failed: bool) -> str:
     """Describe the progress of a training, such as `is running: step 40 of 120, 0:01:30 left`."""
     place = f"step {step:,}" + (f" of {steps:,}" if steps else "")
     if not running:
-        return f"was interrupted; it continues from {place if step else 'the start'}"
+        ending = "has failed" if failed else "was interrupted"
+        return f"{ending}; it continues from {place if step else 'the start'}"
     if not steps:
         return "is starting"
     left = f", {timedelta(seconds=round(seconds_left))} left" if seconds_left is not None else ""

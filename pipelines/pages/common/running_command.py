@@ -17,11 +17,6 @@ LINES = 12
 """The number of lines from the end of a command's output that the web UI shows."""
 
 _POSITION = re.compile(r": started \(asset ([\d,]+) of ([\d,]+)\)$", re.MULTILINE)
-_TERMINAL_ADVICE = {
-    re.compile(r"[;:] run the same command again to continue$"): ". Its finished work is kept.",
-    re.compile(r"Resume with a lower rate: .*?\}\}"): "Launch it again with a lower learning rate",
-}
-"""The advice that only a terminal's user can take, and the words that replace it in the web UI."""
 
 _MAIN = "import sys; from nextscale.pipelines.cli.main import main; sys.exit(main())"
 
@@ -38,14 +33,8 @@ class Told:
 
     @property
     def last_line(self) -> str:
-        """The last line of the output. If the command has failed, this is its error message.
-
-        Advice that needs a terminal is reworded for the web UI.
-        """
-        line = self.lines.rpartition("\n")[2]
-        for advice, replacement in _TERMINAL_ADVICE.items():
-            line = advice.sub(replacement, line)
-        return line
+        """The last line of the output. If the command has failed, this is its error message."""
+        return self.lines.rpartition("\n")[2]
 
 
 class RunningCommand:

@@ -119,11 +119,7 @@ def build_rows(
             Row(
                 model=model,
                 label=labels.get(run_of(folder), Label()),
-                state="finished"
-                if model.place.manifest
-                else "running"
-                if standing and standing.running
-                else "stopped",
+                state=standing.state if standing else "finished" if model.place.manifest else "stopped",
                 step=standing.step if standing else model.length,
                 losses=read_model_losses(model),
                 is_best=folder in best,

@@ -45,10 +45,8 @@ class TrainingSnapshot:
 
     @property
     def state(self) -> str:
-        """The training's state: `finished`, `running`, `stopped`, or `failed` if it left no checkpoint."""
-        if self.standing is None:
-            return "finished"
-        return "running" if self.standing.running else "stopped" if self.standing.step else "failed"
+        """The training's state: `finished`, `running`, `stopped` or `failed`."""
+        return self.standing.state if self.standing else "finished"
 
     @property
     def model(self) -> str | None:
@@ -82,7 +80,7 @@ def find_failed(home: str, models: Container[str]) -> list[TrainingSnapshot]:
         if re.fullmatch("[0-9a-f]{16}", name)
     )
     found = (TrainingSnapshot(one, get_title(one, labels)) for one in folders if one not in models)
-    return [one for one in found if one.state == "failed"]
+    return [one for one in found if one.state == "failed" and one.standing and not one.standing.step]
 
 
 @routes.get("/curve")

@@ -199,7 +199,7 @@ def test_a_loss_that_is_not_finite_stops_with_step_and_packs(make_spec: Any) -> 
     problem = run_to(spec)
     assert isinstance(problem, UserError)
     # The third one in a row.
-    assert "the gradient is not finite at step 4, packs 0, 1, 2, 3, 4 and 2 others. Resume" in str(problem)
+    assert "the gradient is not finite at step 4, packs 0, 1, 2, 3, 4 and 2 others. Launch" in str(problem)
     assert not Output(spec.output).receipts()
 
 

@@ -129,6 +129,8 @@ def test_a_resumed_training_keeps_every_choice(home, click, in_process, stop_onc
         project.build("training/later", name="mine", note="long", experiment=True, adopt=adopts)
     stopped = stored_models(resume(home))[-1]
     assert (stopped.stage, stopped.place.manifest, resume(home).recipe) == ("finetune", None, before)
+    with visit(home) as visitor:
+        assert stopped.name in visitor.read("/training/all", words="stopped")
 
     if resumes_in == "terminal":
         assert in_process("continue", f"--model={stopped.name}", f"--home={home}").returncode == 0

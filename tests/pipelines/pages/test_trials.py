@@ -22,10 +22,10 @@ from nextscale.assets.execution import build as steps
 from nextscale.assets.planner.plan import statuses
 from nextscale.assets.planner.staleness_check import UP_TO_DATE, update_staleness_checks
 from nextscale.pipelines.build_definitions import build_definitions
-from nextscale.pipelines.pages.common.running_command import Told
 from nextscale.pipelines.project import project_from_environment
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.models.experiments import is_experiment
+from nextscale.pipelines.workspace.models.labels import find_named_run
 from nextscale.pipelines.workspace.models.resolve import find_stored
 from nextscale.pipelines.workspace.recipes.drafting import begin
 
@@ -148,6 +148,13 @@ def test_an_adopted_trial_becomes_stale_like_any_other_model(home, launchpad):
     assert (status.state, status.earlier) == ("stale", find_stored("tried", home, None).place.folder)
 
 
+def test_adopting_an_older_model_keeps_the_nightly_time(home, launchpad):
+    launchpad(steps=1, name="tried")
+    begin(home, None, ["nightly.timezone=Asia/Tokyo"])
+    assert nextscale.Project(home=home).adopt("tried") == {S + "steps": 1}
+    assert resume(home).recipe.nightly.timezone == "Asia/Tokyo"
+
+
 def test_a_launchpad_that_remembers_its_name_is_refused_before_it_trains(home, launchpad):
     before, outputs = read_state(home), list_outputs(home)
     with pytest.raises(dg.Failure, match="'first' is already the name of"):
@@ -221,13 +228,20 @@ def test_the_baseline_of_ticked_models_is_the_current_or_else_the_oldest(home, c
             assert url.params.get_list("model") == [names[one] for one in reversed(ticked)]
 
 
-def test_a_diverged_trial_gets_advice_that_the_form_can_take(home, in_process):
-    settings = [f"--set={S}{one}" for one in ("learning_rate=1e8", "steps=30", "checkpoint_every=30")]
+@pytest.mark.parametrize(("checkpoint_every", "resumes"), [(30, False), (1, True)])
+def test_a_diverged_trial_has_failed_and_gets_advice_that_the_form_can_take(
+    home, in_process, checkpoint_every, resumes
+):
+    settings = [
+        f"--set={S}{one}" for one in ("learning_rate=1e8", "steps=30", f"checkpoint_every={checkpoint_every}")
+    ]
     done = in_process("run", "--experiment", "--name=wild", "--select=training/finetune", *settings)
-    advice = Told("nextscale run", done.stderr.strip(), done.returncode).last_line
-    assert advice.endswith("Launch it again with a lower learning rate")
+    assert "Launch it again with a lower learning rate" in done.stderr.splitlines()[-1]
     with visit(home) as visitor:
-        assert "<bdi>wild</bdi>" in visitor.read("/training/all", words="failed")
+        table = visitor.read("/training/all", words="failed")
+        assert ("<bdi>wild</bdi>" in table, ">Resume<" in table) == (True, resumes)
+        panel = visitor.read("/training/activity", run=find_named_run(home, "wild"))
+    assert ("badge failed" in panel, "Will resume" in panel) == (True, False)
 
 
 def test_a_typed_name_outlasts_the_choice_of_another_stage(home, browser, serve_pages):

@@ -28,15 +28,12 @@ def test_a_stopped_training_has_a_button_to_resume_it(project):
     assert f'name="model" value="pretrain/{folder.name[:8]}">Resume<' in panel
 
 
-@pytest.mark.parametrize(
-    "line",
-    [
-        "interrupted: run the same command again to continue",
-        "training stopped at step 8, on request; run the same command again to continue",
-    ],
-)
-def test_a_stopped_command_gives_no_advice_for_a_terminal(line):
-    assert "command" not in Told("nextscale run", line, 130).last_line
+def test_a_stopped_command_gives_no_advice_for_a_terminal(project, monkeypatch):
+    told = Told("nextscale run", "interrupted: run the same command again to continue", 130)
+    monkeypatch.setattr("nextscale.pipelines.pages.common.commands.Commands.told", lambda _: told)
+    with visit(project.home) as visitor:
+        above_log = visitor.read("/training/activity").partition('<details id="output"')[0]
+    assert ("Its finished work is kept" in above_log, "same command" in above_log) == (True, False)
 
 
 def test_curves_and_samples_go_on_when_a_stopped_training_is_resumed(

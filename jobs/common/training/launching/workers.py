@@ -160,8 +160,10 @@ def run_loop[T](
             ) from error
         if isinstance(ending, StoppedError):
             report.log(ending.what)  # After a signal, this is the only line that names the step.
-    if isinstance(ending, UserError):
-        raise find_full_disk(ending) or ending
+        elif isinstance(ending, UserError):
+            raise find_full_disk(ending) or ending  # The progress file records an error within the block.
+    if isinstance(ending, StoppedError):
+        raise ending
 
 
 def place_workers(workers: int, min_workers: int, gpus: float | None, found: int) -> Team:

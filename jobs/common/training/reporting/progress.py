@@ -23,6 +23,7 @@ from pathlib import Path
 from pydantic import BaseModel, ValidationError
 
 from nextscale import jobs
+from nextscale.infra.errors import StoppedError, is_interrupt
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.formats import require_json_format
 from nextscale.infra.system.alive import SILENCE_SECONDS, machine_id
@@ -68,6 +69,8 @@ class Progress(BaseModel):
     """The value of `spent` after some steps, subsampled like the curves. Stored metrics have no times."""
     tokens: float | None = None
     """The number of tokens in the latest step, if the training counts tokens."""
+    failed: bool = False
+    """Whether an error, such as divergence, has ended the latest attempt."""
 
 
 @dataclass(frozen=True)
@@ -81,6 +84,13 @@ class Standing:
     """The total number of steps of the training, if known."""
     seconds_left: float | None
     """The remaining time in seconds, estimated from the recent steps. None if the training is not running."""
+    failed: bool = False
+    """Whether an error has ended the training, as opposed to a request to stop or a kill."""
+
+    @property
+    def state(self) -> str:
+        """The training's state: `running`, `stopped`, or `failed` after an error or without a checkpoint."""
+        return "running" if self.running else "stopped" if self.step and not self.failed else "failed"
 
 
 @contextmanager
@@ -137,6 +147,9 @@ def shown_progress(output: str) -> Iterator[Callable[..., None]]:
         thread.start()
         try:
             yield tell
+        except Exception as error:
+            latest.failed = not (isinstance(error, StoppedError) or is_interrupt(error))
+            raise
         finally:
             over.set()
             thread.join()
@@ -182,7 +195,9 @@ def read_standing(output: str) -> Standing | None:
         left = progress.seconds and progress.seconds * ((progress.steps or 0) - progress.step)
         return Standing(True, progress.step, progress.steps, left)
     step = _last_checkpoint(output)
-    return Standing(False, step, progress.steps if progress else None, None) if progress or step else None
+    if progress is None:
+        return Standing(False, step, None, None) if step else None
+    return Standing(False, step, progress.steps, None, progress.failed)
 
 
 def read_progress(output: str) -> Progress | None:
