@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import re
 from collections import defaultdict
 from collections.abc import Iterator
@@ -11,13 +12,15 @@ import yaml
 
 from docs.tools.markdown import anchor, page, prose, table
 from nextscale.jobs.common.recipe.schema import TAGS, Schema
+from nextscale.jobs.curate.scores.builtin_settings import BUILTINS, PREFIX
 
 INTRODUCTION = """\
 A recipe is the YAML configuration file of a project; the shipped ones are in
 [pipelines/recipes](../../pipelines/recipes). Override any key with `--set`, as in
 `nextscale demo --set stages.sft.steps=20`; each recipe has its own names for stages. An unknown
 key is an error. `NAME` stands for a name of your choice, and `{}` for a section with its own defaults. The
-defaults are those of a new home. "Paper" means NextFlow (arXiv 2601.02204); for
+defaults are those of a new home and a recipe of your own. A shipped recipe sets many keys itself, and
+`nextscale recipe` prints the values that apply to you. "Paper" means NextFlow (arXiv 2601.02204); for
 other terms, see the [glossary](glossary.md)."""
 
 COMMON = {
@@ -74,10 +77,32 @@ def recipe_page(schema: Schema) -> str:
 
     A section that occurs at several paths is documented under the first.
     """
-    sections = _Sections(schema)
+    sections = _Sections(_merge_mixes(schema))
     common = ((topic, ", ".join(map(sections.link, keys.split()))) for topic, keys in COMMON.items())
     first = ["## The keys that most projects need", table(("topic", "keys"), common)]
     return page(["# Recipe keys", INTRODUCTION, *first, EDITORS, *sections.blocks()])
+
+
+def _merge_mixes(schema: Schema) -> Schema:
+    """Return a copy of the schema with one section for the mixes of all families, whose keys are the same."""
+    first, *others = (
+        name for name, one in schema["$defs"].items() if "properties" in one and _tag(one) == ("kind", "mix")
+    )
+    text = json.dumps(schema)
+    for name in others:
+        text = text.replace(f'"#/$defs/{name}"', f'"#/$defs/{first}"')
+    merged: Schema = json.loads(text)
+    parts = merged["$defs"][first]["properties"]["parts"]
+    parts.pop("patternProperties", None)
+    parts["additionalProperties"] = {"type": "source of the same family"}
+    return merged
+
+
+def _describe_limits(target: str) -> str:
+    """Return a sentence with the `min` and `max` that a built-in score has if the recipe sets neither."""
+    limits = BUILTINS[target.removeprefix(PREFIX)].choose_limits({})().model_dump(exclude_none=True)
+    listed = " and ".join(f"`{name}: {value:g}`" for name, value in limits.items())
+    return f"With the default options, the score itself defaults to {listed}."
 
 
 class _Sections:
@@ -97,6 +122,8 @@ class _Sections:
             section = self._defined[reference]
             level = "##" if re.fullmatch(r"\w+(\.NAME)?( \(.*)?", heading) else "###"
             yield from (f"{level} `{heading}`", prose(section.get("description", "")))
+            if target := re.search(r"\(target: (.*)\)", heading):
+                yield _describe_limits(target[1])
             if others := list(dict.fromkeys(self._paths[reference]))[1:]:
                 yield f"Also at {', '.join(f'`{path}`' for path in others)}."
             yield from self._keys(section, heading)

@@ -4,15 +4,19 @@ import json
 import re
 
 import pytest
+import yaml
 
 import nextscale
 from docs.tools.markdown import anchor
 from docs.tools.recipe import COMMON, recipe_page, undescribed
 from docs.tools.reference import ROOT, generated
-from nextscale.infra.config.section import Section
+from nextscale.infra.config.section import Section, default_to_json
 from nextscale.infra.config.yaml_model import _models_in
+from nextscale.jobs.common.fingerprints.baseline import AT_BASELINE
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.schema import TAGS, recipe_schema
+from nextscale.jobs.curate.scores.builtin_settings import BUILTINS
+from nextscale.pipelines.workspace.recipes.drafting import draft
 
 SCHEMA = json.loads((ROOT / "pipelines/recipes/recipe.schema.json").read_text())
 PAGE = (ROOT / "docs/reference/recipe.md").read_text(encoding="utf-8")
@@ -80,6 +84,57 @@ def test_a_shared_key_has_one_row_unless_its_default_differs():
     assert served["min_answered"] == local["min_answered"]
     assert "| `false` |" in served["fill_captions"]
     assert "| `true` |" in local["fill_captions"]
+
+
+OWN_RECIPE = """
+name: mine
+sources: {t2i: {uri: photos}}
+levels: {small: {schedule: [1, 2, 4, 8], cell: 8}}
+tokenizer: {preset: scenes, level: small, pixel: {steps: 1, learning_rate: 1}}
+model: {preset: tiny}
+stages: {one: {level: small, steps: 1, learning_rate: 1, packing: {max_tokens: 1024}}}
+"""
+
+
+def resolve_in_new_home(folder, *changes):
+    (folder / "recipe.yaml").write_text(OWN_RECIPE)
+    return draft(str(folder / "home"), str(folder / "recipe.yaml"), changes).recipe
+
+
+def list_other_values(section, given, tables, path=""):
+    """List the keys, at any depth, that were not given and have none of the defaults that the page shows."""
+    keys = set(type(section).model_fields) - set(TAGS)
+    for name in sorted(keys):
+        value, rows = getattr(section, name), [one[name] for one in tables if set(one) == keys]
+        shown = [yaml.safe_load(row.split(" | ")[2].strip("`")) for row in rows]
+        if isinstance(value, Section):
+            stated = given.get(name) or next((one for one in shown if isinstance(one, dict)), {})
+            yield from list_other_values(value, stated, tables, f"{path}{name}.")
+        elif name not in given and default_to_json(value) not in shown:
+            yield path + name
+        elif name in given and isinstance(value, dict):
+            for key in (key for key, one in value.items() if isinstance(one, Section)):
+                yield from list_other_values(value[key], given[name][key], tables, f"{path}{name}.{key}.")
+
+
+def test_the_page_shows_the_defaults_of_a_new_home_and_not_the_baseline(tmp_path):
+    given, tables = yaml.safe_load(OWN_RECIPE), list(rows_by_anchor(PAGE).values())
+    assert list(list_other_values(resolve_in_new_home(tmp_path), given, tables)) == []
+    at_baseline = Recipe.model_validate(given, context=AT_BASELINE.context)
+    assert "inference.fast_kernels" in list_other_values(at_baseline, given, tables)
+
+
+@pytest.mark.parametrize("name", BUILTINS)
+def test_the_page_shows_the_limits_that_a_built_in_score_gets(name, tmp_path):
+    options = {"hashes": "{path: list.txt}", "language": "{allow: [en]}"}.get(name, "{}")
+    setting = f"curation.t2i.scores.mine={{target: 'builtin:{name}', options: {options}}}"
+    recipe = resolve_in_new_home(tmp_path, setting, "benchmarks={scenes: {kind: scenes}}")
+    section = PAGE.partition(f"(target: builtin:{name})`\n")[2].partition("\n#")[0]
+    shown = re.findall(
+        r"`(min|max): ([\d.]+)`", section.partition("the score itself defaults to")[2].split("\n")[0]
+    )
+    limits = recipe.curation.t2i.scores["mine"].model_dump(include={"min", "max"}, exclude_none=True)
+    assert {key: float(value) for key, value in shown} == limits != {}
 
 
 def test_the_common_keys_exist_where_their_links_lead(monkeypatch):
