@@ -7,20 +7,18 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 from nextscale.assets.home.history.recipes import CURRENT
-from nextscale.assets.home.home_file import HomeFile, read_home_file
+from nextscale.assets.home.home_file import read_home_file
 from nextscale.assets.home.project import Project
 from nextscale.infra.config.settings import RECIPE_VARIABLE, dagster_home, resolve_home
-from nextscale.infra.config.yaml_model import _read, load_yaml_model
+from nextscale.infra.config.yaml_model import _read
 from nextscale.infra.files import storage
 from nextscale.infra.plugins.trust import trust
-from nextscale.jobs.common.fingerprints.baseline import KeptDefaults, list_changed_defaults
 from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.includes import SHIPPED, find_whole_include, parse_recipe
-from nextscale.pipelines.migrate.recipe_formats import convert_recipe
+from nextscale.jobs.common.recipe.includes import find_whole_include, parse_recipe
 from nextscale.pipelines.workspace.home import Workspace, open_home
+from nextscale.pipelines.workspace.recipes.reading import read_recipe
 
 DEMO_RECIPE = str(Path(__file__).parent / "recipes" / "demo.yaml")
 
@@ -33,17 +31,7 @@ def load_recipe(path: str | None = None, overrides: list[str] | None = None) -> 
     """
     chosen = path or os.environ.get(RECIPE_VARIABLE) or DEMO_RECIPE
     # Only the recipe that the environment names is known to run in the home.
-    home_file = HomeFile(defaults=list_changed_defaults()) if path else read_home_file(open_home())
-
-    # The text of a shipped recipe relies on the current defaults.
-    is_shipped = Path(chosen).resolve().is_relative_to(SHIPPED.resolve())
-    current = list_changed_defaults() if is_shipped else {}
-
-    def convert(values: dict[str, Any]) -> tuple[dict[str, Any], dict[str, Any]]:
-        values, of_format = convert_recipe(values, home_file.recipe_format)
-        return values, KeptDefaults(home_file.defaults, current, of_format).context
-
-    recipe = load_yaml_model(Recipe, chosen, overrides, parse=parse_recipe, convert=convert)
+    recipe = read_recipe(chosen, overrides, None if path else read_home_file(open_home()))
     if path or not _is_stored(chosen):
         trust(recipe)
     return recipe
@@ -62,8 +50,8 @@ def project_from_environment() -> Project:
         from nextscale.pipelines.api.launchpad import prepare_step
 
         return Project(load_recipe(), resolve_home(), prepare_step=prepare_step)
-    if not find_whole_include(_read(path), path) and (recipe := load_recipe()).fit is None:
-        return Project(recipe, resolve_home())
+    if not (find_whole_include(text := _read(path), path) or parse_recipe(text, path).get("fit")):
+        return Project(load_recipe(), resolve_home())
     from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 
     workspace = draft_with_fit(None, path)

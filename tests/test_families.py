@@ -26,8 +26,8 @@ from nextscale.jobs.curate.faces.settings import Blurring
 from nextscale.jobs.curate.redaction.settings import Redacting
 from nextscale.jobs.ingest.sources.settings import Sources
 from nextscale.pipelines.project import load_recipe
-from nextscale.pipelines.workspace.recipes.drafting import begin
 from tests.shipped_recipes import ALL_FAMILIES
+from tests.unfitted import begin
 
 PLUGIN = """\
 from pathlib import Path

@@ -87,7 +87,7 @@ def write_photos(datasets: Path, folder: Path) -> None:
 
 def train(model: str, level: str, decoder: str, work: Path, changes: list[str]) -> tuple[str, dict[str, Any]]:
     """Run GRPO on the model, and return the training's folder and a description of the run."""
-    section = yaml.safe_load((SHIPPED / "unified-continue.yaml").read_text("utf-8"))["reinforcement"]
+    section = yaml.safe_load((SHIPPED / "unified-scratch.yaml").read_text("utf-8"))["reinforcement"]
     section |= {"start_from": model, "level": level, "steps": STEPS, "checkpoint_every": 20, "compare": None}
     overrides = [
         f"model.pretrained={model}",

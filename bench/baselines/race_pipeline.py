@@ -25,7 +25,6 @@ from bench.harness import kept
 from bench.orchestration.demo import nextscale, status
 from nextscale.jobs.common.formats.token_readers import DocumentReader, read_on
 from nextscale.jobs.common.models.load import load_text, load_tokenizer
-from nextscale.jobs.common.recipe import read_recipe
 from nextscale.jobs.common.training.checkpoints.reading import read_checkpoint
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.generate.generator import Ask, Generator, of_images, sample_seeds
@@ -34,6 +33,7 @@ from nextscale.model.tokenizer import ImageTokenizer
 from nextscale.model.transformer.generation.generate import generate
 from nextscale.model.transformer.sequence.layout import ImagePart
 from nextscale.pipelines.workspace.recipes.drafting import list_shipped_files
+from nextscale.pipelines.workspace.recipes.reading import read_recipe
 
 TOKENIZER, TOKENS, TRANSFORMER = "tokenizer/joint", "tokens/t2i", "training/pretrain"
 PHASES = {

@@ -30,7 +30,7 @@ _PROGRAM = """
 import sys, time
 import nextscale
 try:
-    from nextscale.jobs.common.recipe import read_recipe
+    from nextscale.pipelines.workspace.recipes.reading import read_recipe
     from nextscale.jobs.ingest.sources.discover import discover
 except ModuleNotFoundError:
     from nextscale.jobs.recipe import read_recipe

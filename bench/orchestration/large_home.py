@@ -16,6 +16,7 @@ import dagster as dg
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
+from tests.unfitted import begin
 
 from nextscale.assets.execution.build import asset_key, spec_of
 from nextscale.assets.execution.sources import report_drops
@@ -33,7 +34,6 @@ from nextscale.jobs.ingest.sources.shards import publish_shards, read_shards
 from nextscale.pipelines.workspace.data.matched_corrections import MatchedCorrections
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.models.retrain import archive_recipe
-from nextscale.pipelines.workspace.recipes.drafting import begin
 
 SHARD, DROP, PACK_DOCUMENTS = 10_000, 500_000, 20
 TRAINING, PACKS = "training/finetune", "packs/finetune"

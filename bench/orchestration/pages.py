@@ -36,6 +36,7 @@ import numpy as np
 import psutil
 import pyarrow as pa
 import pyarrow.compute as pc
+from tests.unfitted import begin
 
 from bench.harness import timed, write_result
 from nextscale.assets.execution.build import asset_key
@@ -52,7 +53,6 @@ from nextscale.jobs.curate.corrections.log import Target
 from nextscale.pipelines.cli.up import LOOPBACK, next_free
 from nextscale.pipelines.workspace.data.embeddings import _locate_cache
 from nextscale.pipelines.workspace.home import resume, was_begun
-from nextscale.pipelines.workspace.recipes.drafting import begin
 
 ROOT = Path(__file__).parents[2]
 SHARD, DROP_SHARDS, REPEATS = 500, 64, 8

@@ -57,7 +57,7 @@ from nextscale.pipelines.cli.status import status
 from nextscale.pipelines.cli.up import LOOPBACK, next_free
 from nextscale.pipelines.pages.app import create_app, open_site
 from nextscale.pipelines.workspace.home import resume
-from nextscale.pipelines.workspace.recipes.drafting import begin
+from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 
 TOKENS = "tokens/t2i"
 PER_SHARD = {"t2i/scored": "scores.parquet", "t2i/captioned": "tar", TOKENS: "parquet"}
@@ -225,7 +225,9 @@ def write_source(folder: Path, shards: int, content: bytes) -> None:
 def new_project(home: str, source: str, drop_shards: int) -> Project:
     """Create a home for the `folder` recipe with a Parquet source, and return its project."""
     t2i = f"{{kind: parquet, uri: '{source}', image_column: jpg, drop_shards: {drop_shards}}}"
-    return begin(home, "folder", [f"sources={{t2i: {t2i}}}", "curation={}"]).project()
+    workspace = draft_with_fit(home, "folder", [f"sources={{t2i: {t2i}}}", "curation={}"], "off")
+    workspace.keep_recipe()
+    return workspace.project()
 
 
 def drops_of(project: Project) -> Drops:

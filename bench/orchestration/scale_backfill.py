@@ -29,13 +29,13 @@ from typing import Any
 import dagster as dg
 import psutil
 import yaml
+from tests.unfitted import begin
 
 from bench.harness import write_result
 from nextscale.assets.execution.pools import CORES
 from nextscale.assets.execution.runs import LOCATION
 from nextscale.jobs.ingest.sources.discover import discover
 from nextscale.pipelines.cli.up import LOOPBACK, next_free
-from nextscale.pipelines.workspace.recipes.drafting import begin
 
 LAUNCH = """mutation { launchPartitionBackfill(backfillParams: {
   assetSelection: [{path: ["t2i", "scored"]}], allPartitions: true }) {

@@ -10,7 +10,7 @@ from __future__ import annotations
 import difflib
 import io
 import re
-from collections.abc import Callable, Container, Iterator, Mapping
+from collections.abc import Container, Iterator, Mapping
 from fnmatch import fnmatch
 from functools import lru_cache
 from itertools import takewhile
@@ -37,8 +37,6 @@ def load_yaml_model[M: BaseModel](
     overrides: list[str] | None = None,
     *,
     context: dict[str, Any] | None = None,
-    parse: Callable[[str, str], dict[str, Any]] | None = None,
-    convert: Callable[[dict[str, Any]], tuple[dict[str, Any], dict[str, Any]]] | None = None,
 ) -> M:
     """Read a YAML file into a pydantic model, and apply command-line overrides.
 
@@ -49,26 +47,20 @@ def load_yaml_model[M: BaseModel](
         model: the model class to fill. It should forbid unknown keys.
         path: the path of a local YAML file.
         overrides: settings of the form `dotted.key=value`, with values in YAML. They override the file.
-        context: the context for the model's validators. Three entries are added: `path`, `written` (the
-            file's own values) and `overridden` (the dotted keys of `overrides`, in order).
-        parse: a function that returns the values of the file's text and path, if they are not plain YAML.
-        convert: a function that takes the values with the overrides, and returns the values to validate and
-            further entries of the context.
+        context: the context for the model's validators. Two entries are added: `path`, and `written` with
+            the file's own values.
 
     Raises:
         UserError: the file is unreadable or not valid YAML, a key is unknown, or a value is invalid. The
             error's location is `path:line`, and it suggests a correction for an unknown key.
     """
-    text = _read(path)
-    node, written = _parse(text, path)
-    written = parse(text, path) if parse else written
+    node, written = _parse(_read(path), path)
     data = copy_values(written)
     typed = dict(_split(override) for override in overrides or [])
-    context = {"path": path, "written": copy_values(written), "overridden": typed.keys(), **(context or {})}
+    context = {"path": path, "written": written, **(context or {})}
     for key, value in typed.items():
         _set(data, key, _parse_override_value(value))
-    data, more = convert(data) if convert else (data, {})
-    return _validate(model, path, node, data, typed, context | more)
+    return _validate(model, path, node, data, typed, context)
 
 
 def _validate[M: BaseModel](

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection
-from typing import Annotated, Any, Literal, Self
+from typing import Annotated, Literal, Self
 
 from pydantic import ConfigDict, Field, model_validator
 
@@ -401,48 +401,6 @@ class Stage(Section):
     def levels_of(self, family: Family) -> tuple[str, ...]:
         """Return the distinct resolution levels at which the stage trains on a family, in mixture order."""
         return tuple(dict.fromkeys(str(one.level) for one in self.portions.values() if one.family == family))
-
-
-def with_one_length(recipe: dict[str, Any], overridden: Collection[str]) -> dict[str, Any]:
-    """Return the recipe with conflicting stage lengths removed, after `--set` has overridden a length.
-
-    A stage may set only one of `steps`, `tokens` and `epochs`. The key that was overridden last is kept, and
-    the other two are dropped.
-    """
-    if not isinstance(recipe.get("stages"), dict):
-        return recipe
-    stages, lengths = dict(recipe["stages"]), {"steps", "tokens", "epochs"}
-    for name, stage in stages.items():
-        keys = (key.removeprefix(f"stages.{name}.") for key in overridden if isinstance(stage, dict))
-        if given := [key for key in keys if key in lengths and stage.get(key) not in (None, "0", 0)]:
-            stages[name] = {key: value for key, value in stage.items() if key not in lengths - {given[-1]}}
-    return recipe | {"stages": stages}
-
-
-def keep_chosen_mixtures(recipe: dict[str, Any], chosen: Collection[str]) -> dict[str, Any]:
-    """Return the recipe with `readings.rebalance` off in each stage whose weights the user has chosen.
-
-    A weight of 0 only removes a family, and so leaves the others protected.
-
-    Args:
-        chosen: the dotted keys that the user has overridden.
-    """
-    if not isinstance(recipe.get("stages"), dict):
-        return recipe
-    stages = dict(recipe["stages"])
-    for name, stage in stages.items():
-        if not all(
-            isinstance(stage, dict) and isinstance(stage.get(k), dict) for k in ("readings", "mixture")
-        ):
-            continue
-        weights = [f"mixture.{one}" for one, weight in stage["mixture"].items() if str(weight) not in _ZEROS]
-        is_chosen = any(f"stages.{name}.{key}" in chosen for key in ("mixture", *weights))
-        if is_chosen and f"stages.{name}.readings.rebalance" not in chosen:
-            stages[name] = stage | {"readings": stage["readings"] | {"rebalance": False}}
-    return recipe | {"stages": stages}
-
-
-_ZEROS = ("0", "0.0")
 
 
 HOW_IT_RUNS = frozenset(

@@ -21,7 +21,6 @@ from nextscale.infra.files.full_disk import explain_full_disk
 from nextscale.pipelines.workspace.home import Workspace, was_begun
 from nextscale.pipelines.workspace.recipes.drafting import shipped_recipes, start_draft
 from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
-from nextscale.pipelines.workspace.schedule import draft_with_schedule
 
 if TYPE_CHECKING:
     import dagster as dg
@@ -151,12 +150,11 @@ class Project:
             from nextscale.pipelines.api.build import run_request  # Importing Dagster takes seconds.
             from nextscale.pipelines.workspace.run_request import RunRequest, choose_adoption
 
-            workspace = draft_with_schedule(
+            workspace = draft_with_fit(
                 self.home,
                 self._recipe,
                 self._overrides,
                 asked=self._fit,
-                downloads=select is None,
                 unset=self._unset,
                 explains=True,
             )

@@ -261,9 +261,9 @@ def _as_line(alternative: dict[str, Any]) -> str:
 
 def _setting(proposal: Proposal, overrides: list[str]) -> Setting:
     """Apply the user's overrides to the proposed source, and validate it as `nextscale run` would."""
-    from nextscale.jobs.common.recipe import read_recipe
     from nextscale.jobs.ingest.sources.settings import Listed
     from nextscale.jobs.ingest.sources.survey.setting import Setting, flow_yaml
+    from nextscale.pipelines.workspace.recipes.reading import read_recipe
 
     key = f"sources.{proposal.family}"
     own = [f"{key}.{override.removeprefix(f'{key}.')}" for override in overrides]

@@ -181,10 +181,10 @@ def _environment(home: str, folder: Path, recipe: str | None, settings: list[str
     from nextscale.infra.config.settings import DAGSTER_VARIABLE, HOME_VARIABLE, RECIPE_VARIABLE
     from nextscale.infra.files import storage
     from nextscale.pipelines.workspace.home import CURRENT
-    from nextscale.pipelines.workspace.schedule import draft_with_schedule
+    from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 
     new = not storage.exists(storage.join(home, CURRENT))
-    workspace = draft_with_schedule(home, recipe or ("demo" if new else None), settings or (), explains=True)
+    workspace = draft_with_fit(home, recipe or ("demo" if new else None), settings or (), explains=True)
     workspace.keep_recipe()
     for line in (*workspace.fit_note.splitlines(), *workspace.notes):
         print(line, file=sys.stderr)

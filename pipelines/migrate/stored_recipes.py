@@ -15,6 +15,7 @@ import yaml
 from pydantic import ValidationError
 
 from nextscale.assets.home.history import layers
+from nextscale.assets.home.history.fit import Fit
 from nextscale.assets.home.history.layers import freeze_recipe
 from nextscale.assets.home.history.moved_paths import follow_move
 from nextscale.assets.home.history.recipes import (
@@ -42,6 +43,7 @@ from nextscale.pipelines.migrate.recipe_formats import convert_recipe
 _FIRST_RECIPE = "recipes/0.1.0.yaml"
 """The file in which releases up to 0.8.0 kept the recipe of 0.1.0, once another recipe had replaced it."""
 _ORIGINAL = "recipes/unmigrated.yaml"
+_NEXTFLOW_HELD_OUT = 0.1
 
 _LAST_DEFAULTS: Defaults = {
     "Inference": {"fast_kernels": True},
@@ -217,7 +219,22 @@ def _convert_layers(home: str, current: Recipe, older: dict[str, Recipe], ids: d
         # Those releases left out parts of a fit for some settings, which the same command must not add now.
         frozen = {current.name: freeze_recipe(home, current).file} if current.name in known.shipped else {}
         known = known.model_copy(update={"shipped": known.shipped | frozen})
-    layers.store_layers(home, known)
+    layers.store_layers(home, _keep_held_out(known))
+
+
+def _keep_held_out(known: layers.HomeLayers) -> layers.HomeLayers:
+    """Give the rule `much_data` of `nextflow` the held-out fractions that release 0.8.0 used for it."""
+
+    def update(fit: Fit) -> Fit:
+        part = fit.parts.get("much_data", {})
+        keys = [key for key in part if key.endswith(".packing.held_out")][:-1]
+        parts = fit.parts | {"much_data": part | dict.fromkeys(keys, _NEXTFLOW_HELD_OUT)}
+        return fit.model_copy(update={"parts": parts}) if keys else fit
+
+    changes: dict[str, Any] = {"fits": {key: update(fit) for key, fit in known.fits.items()}}
+    for name, one in (("current", known.current), ("previous", known.previous)):
+        changes[name] = one.model_copy(update={"fit": update(one.fit)}) if one and one.fit else one
+    return known.model_copy(update=changes)
 
 
 def _drop_assumed_formats(node: Any) -> Any:

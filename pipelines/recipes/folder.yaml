@@ -29,7 +29,7 @@ sources:
     #   {kind: parquet, uri: ./tables, image_column: jpg, caption_column: caption}
     # For published datasets in their own schemas, and for more families, see docs/guide/sources.md.
   # video: {uri: ./videos}   # interleaved frames and text; add `video` to a stage's mixture
-  subject: t2i          # searches each folder of the t2i images for pairs that show the same subject
+  # subject: t2i        # searches each folder of the t2i images for pairs of one subject; add `subject` to a mixture
 
 curation:
   t2i:

@@ -9,17 +9,11 @@
 # tells you what to change; see docs/reference/gpus.md. The learning rates and training lengths are starting points: this
 # recipe has not run on GPUs yet.
 #
-# This is not the paper's system, which is the recipe `nextflow`. It departs from the paper here:
-#
-#   - It has separate heads for words and codes (Figure 9).
-#   - It combines accumulated inputs with self-correction, which the paper found worse than none (Figure 10).
-#   - It trains only on captioned images. No stage has text in its mixture.
-#   - It has no continued training, SFT or GRPO, and Switti's tokenizer has no semantic branch.
+# It is one-gpu.yaml at a larger size, and departs from the paper's system, `nextflow`, in the same ways.
 
 format: 3
 name: one-node
-seed: 0
-device: cuda
+include: {one-gpu: [seed, device, levels, tokens, model, evaluation]}
 
 sources:
   t2i:
@@ -37,21 +31,17 @@ curation:
       # contaminated: {target: "builtin:benchmarks"}   # with `benchmarks`: docs/reference/safety.md#decontamination
       # foreign: {target: "builtin:language", options: {allow: [en]}}
 
-levels:                 # the schedules that the tokenizer was trained with; images are cropped to squares
-  "256": {schedule: [1, 2, 3, 4, 5, 6, 8, 10, 13, 16], cell: 16}
+levels:                 # the tokenizer's second schedule; images are cropped to squares
   "512": {schedule: [1, 2, 3, 4, 6, 9, 13, 18, 24, 32], cell: 16}
 
 tokenizer:
   pretrained: yresearch/VQVAE-Switti/model.safetensors
 
 tokens:
-  device: cuda
   only_used: true       # extract no more images at a level than its stages use
 
 model:
   pretrained: Qwen/Qwen2.5-1.5B
-  input_features: accumulated   # sums all coarser scales, as VAR and Switti do
-  separate_heads: true          # image codes need no logits over 152,000 text tokens
 
 stages:
   alignment:            # trains only the weights that were added for images
@@ -85,6 +75,3 @@ stages:
 
 evaluation:
   stages: [pretrain_256, pretrain_512]
-  prompts: captions     # a sample of your captions
-  samples_per_prompt: 4
-  sampling: {guidance: 3.0}

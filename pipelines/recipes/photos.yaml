@@ -3,50 +3,29 @@
 #
 #     nextscale run --recipe photos --set sources.t2i.uri=./holiday
 #
-# No tokenizer is trained: a published autoencoder gets a multi-scale codebook. See docs/guide/photos.md; demo.yaml
-# explains each section.
-#
-# The section `fit` at the end adapts the other values to your photos, and to your machine or cluster: see docs/reference/fit.md.
+# It is the model of unified-scratch.yaml with one stage, and without the other families and GRPO. No tokenizer is trained:
+# a published autoencoder gets a multi-scale codebook. See docs/guide/photos.md.
 
 format: 3
 name: photos
-seed: 0
+include:
+  unified-scratch: [
+    seed, curation.t2i, curation.understanding, tokenizer.autoencoder, tokenizer.sizes, tokens, model, metrics,
+    fit.pixels, fit.max_cpu_pixels, fit.rules.remote_gpus, fit.rules.shortlist,
+  ]
 
 sources:
   t2i: {kind: folder, uri: ./pictures, shard_records: 64, drop_shards: 256}
 
-curation:
-  t2i:
-    filters: {min_side: 64, max_border: 1, max_frame: 1}   # a clear sky is no border
-    captions:
-      fallback: "{folder} photo"   # roses/1.jpg without a caption gets "roses photo"
-    main_subject: {}   # crop each photo to its subject; null keeps it whole
-  understanding: {inverted: 1, rewritten: 0, knowledge: 0, text_rich: null}   # each image, then its caption
-
-# To let a model write the missing captions instead, in about five core-seconds each:
+# roses/1.jpg without a caption gets "roses photo". To let a model write such captions, in about five core-seconds each:
 # vlm: {kind: transformers, model: HuggingFaceTB/SmolVLM-256M-Instruct}
 
 levels:
   photo: {schedule: [1, 2, 3, 4, 6, 8, 16], cell: 8}   # 386 tokens
 
-tokenizer:
-  autoencoder: stabilityai/sd-vae-ft-mse   # MIT licence, 335 MB
-  sizes: {codebook_size: 512}
-
 tokenizer_evaluation: {pictures: 8}   # a core takes seconds for each
 
-tokens:
-  views: {count: 18}
-  self_correction: {probability: 0.5, share: 0.5, top_k: 8}
-
-model:
-  preset: tiny
-  sizes: {hidden: 128, layers: 4, heads: 2, kv_heads: 2, intermediate: 336}
-  input_features: accumulated
-  context_mode: final
-  extra_inputs: [position, neighbours, prompt]
-  separate_heads: true
-  passes: 16            # sample each scale in passes, which keeps detail sharp
+model: {extra_inputs: [position, neighbours, prompt]}
 
 stages:
   pretrain:
@@ -69,11 +48,7 @@ evaluation:
   samples_per_prompt: 3
   sampling: {guidance: 1.2, final_guidance: 2, temperature: 0.6, final_temperature: 0.35, text_temperature: 0.1}
 
-metrics: {samples: 32, searched: 1000}
-
 fit:
-  pixels: [128, 256]    # a smaller photograph has too few of the autoencoder's 8x8 cells
-  max_cpu_pixels: 128
   rules:
     level:
       when: {pixels: [256]}
@@ -84,9 +59,6 @@ fit:
     gpu:
       when: {device: cuda}
       values: {tokens.device: cuda, stages.pretrain.packing.max_tokens: 8192}
-    remote_gpus:        # `auto` would not start a cluster's GPU nodes, or would evaluate on its head node's CPU
-      when: {remote_gpus: true}
-      values: {device: cuda}
     transformer:        # a GPU can train a larger model, if there are photos for it
       when: {device: cuda, min_records: 10000}
       assumes: [model.pretrained]   # the rule is left out if you change this key
@@ -120,9 +92,6 @@ fit:
       values:
         tokens.views.flip: false                # a mirror image takes as long to encode as another photo
         stages.pretrain.packing.held_out: 0.1   # the Fréchet distance, precision and recall need 32 photos
-    shortlist:          # look at all photos coarsely, and in full only at three times as many as are kept
-      when: {device: cpu, cluster: false, min_images: 2000}
-      values: {curation.t2i.main_subject.shortlist: 3}
     bf16:               # only with instructions for it: emulated bf16 is slower than fp32
       when: {cpu_bf16: true}
       assumes: [launcher]

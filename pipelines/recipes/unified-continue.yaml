@@ -1,213 +1,53 @@
 # yaml-language-server: $schema=recipe.schema.json
 # The whole pipeline from the shipped model `unified-base`. The recipe `unified` chooses this file for a small dataset.
 #
-#     nextscale run --recipe unified-continue --set sources.t2i.uri=data/photos --set sources.edit.uri=data/edits
+#     nextscale run ./data --recipe unified-continue
 #
-# See docs/guide/unified.md; demo.yaml explains each section. The section `fit` at the end sets the mixture from the
-# sources, and adapts the other values to the machines: see docs/reference/fit.md.
+# It states only what differs from unified-scratch.yaml. See docs/guide/unified.md.
 
 format: 3
-name: unified
-seed: 0
+include:
+  unified-scratch: [
+    name, seed, sources, curation, vlm, levels, tokenizer, tokenizer_evaluation, tokens, model, stages, reinforcement,
+    evaluation, family_evaluation, metrics, fit.mixture, fit.source_defaults, fit.rules.gpu, fit.rules.remote_gpus,
+    fit.rules.all_gpus, fit.rules.cpu, fit.rules.threads, fit.rules.shortlist, fit.rules.bf16, fit.rules.dis, fit.rules.readings,
+  ]
 
-sources: {}
+tokenizer: {pretrained: unified-base}   # the base's own tokenizer, which stays frozen
+model: {pretrained: unified-base, text_tokenizer: unified-base, preset: null, sizes: null}   # 4 layers of width 128
 
-curation:
-  t2i:
-    filters: {min_side: 64, max_border: 1, max_frame: 1}   # a clear sky is no border
-    captions:
-      fallback: "{folder} photo"   # for the images that the VLM leaves out
-    main_subject: {}   # crop each photo to its subject; null keeps it whole
-  understanding: {inverted: 1, rewritten: 0, knowledge: 0, text_rich: null}   # each image, then its caption
-  edit:
-    target: {add: 1, remove: 1, replace: 1, recolour: 1, move: 1, resize: 1, background: 1, lighting: 1, zoom: 1, viewpoint: 1, text: 1, style: 1, other: 1}
-    met: 0             # keep every good edit, instead of balancing the tasks
-    max_bad: 0.5       # your edits are one subset, which a few bad ones must not reject as a whole
-    filters: {max_size_difference: null}
-  subject:
-    filters: {min_side: 64, max_border: 1, max_frame: 1}
-    encoder: {kind: transformers, model: facebook/dinov2-small}
-    judge: source      # the folders say which images show one subject; a small VLM would only lose pairs
-  video:
-    flow: {kind: raft}
-    max_frames: 3
-  web:
-    documents: {max_images: 3, max_text_bytes: 800}   # what fits into a pack of 2,048 tokens
-
-vlm:                   # writes the missing captions, and the texts between the frames of a clip
-  kind: transformers
-  model: HuggingFaceTB/SmolVLM-256M-Instruct
-  max_tokens: 48
-  max_malformed: 1     # so small a model often answers badly, which must not stop the run
-  max_identical: null
-
-levels:
-  small: {schedule: [1, 2, 3, 4, 6, 8], cell: 8}       # unused, because the base knows only 128 pixels
-  large: {schedule: [1, 2, 3, 4, 6, 8, 16], cell: 8}   # 128 pixels, 386 tokens
-
-tokenizer:             # the base's own tokenizer, which stays frozen
-  pretrained: unified-base
-  autoencoder: stabilityai/sd-vae-ft-mse   # MIT licence, 335 MB
-  small_decoder: auto                      # for GRPO's rollouts; with another autoencoder, none is used
-  level: large
-  sizes: {codebook_size: 512}
-
-tokenizer_evaluation: {pictures: 4}
-
-tokens:
-  views: {count: 18}
-  self_correction: {probability: 0.5, share: 0.5, top_k: 8}
-
-model:
-  pretrained: unified-base   # 4 layers of width 128
-  text_tokenizer: unified-base
-  input_features: accumulated
-  context_mode: final
-  extra_inputs: [position, neighbours, source, prompt]   # `source` shows each cell the input image
-  separate_heads: true
-  passes: 16           # sample each scale in passes, which keeps detail sharp
-
-stages:                # on Ray Train, with DeepSpeed
+stages:
   pretrain_small:
-    level: large
-    # Only single photos vary between readings (`tokens.views`), so other families are limited to the mean.
+    <<: &rates {learning_rate: 1e-3, embedding_learning_rate: 1e-2, caption_dropout: {t2i: 0.1}}   # new words learn faster
+    level: large       # the base knows only 128 pixels
     readings: {mean: 1, max: {t2i: 3, understanding: 3}, min_steps: 10, max_steps: 2000}
-    packs_per_step: 2
-    workers: 2
-    optimizer: sharded_muon
-    learning_rate: 1e-3
-    embedding_learning_rate: 1e-2   # for the words that the base has not seen
     warmup_steps: 10
-    caption_dropout: {t2i: 0.1}
-    decay: 0           # the next stage goes on at the same rate
-    scale_reweight: 0.5
-    checkpoint_every: 200
-    packing: &packing
-      max_tokens: 2048
-      fill: 1.0
-      oversize: alone  # a clip costs more FLOPs than the images that fill a pack
-      held_out: 0.1
-      min_held_out: 4  # a family that cannot spare any document is left out, and the others go on
-      repeat_scarce: true
-      compact: true
-      min_balance: 0
   pretrain_large:
-    level: large
+    <<: *rates
     readings: {mean: 3, max: {t2i: 9, understanding: 9}, min_steps: 20, max_steps: 6000}
-    packs_per_step: 2
-    workers: 2
-    optimizer: sharded_muon
-    learning_rate: 1e-3
-    embedding_learning_rate: 1e-2
     warmup_steps: 0
-    caption_dropout: {t2i: 0.1}
-    decay: 0.6
-    final_learning_rate: 0.02
-    scale_reweight: 0.5
-    checkpoint_every: 200
-    packing: *packing
 
-reinforcement:         # GRPO, on the captions of the curated images
-  level: large
-  prompts: {captions: 2000}
-  steps: 36            # more would cost so small a model its variety
-  prompts_per_step: 2
-  pictures_per_prompt: 12
-  pictures_per_batch: 12
-  scales: 6            # all but the finest
-  scale_reweight: 0.5
-  kl_weight: 0.1
-  learning_rate: 2e-3
-  warmup_steps: 2
-  checkpoint_every: 4
-  sampling: {guidance: 1, temperature: 0.7, final_temperature: 0.4}
-  rewards:
-    dinov2:            # look like the photos in the prompt's folder, and unlike the other images of the group
-      kind: likeness
-      encoder: {kind: transformers, model: facebook/dinov2-small}
-      side: 98
-      by: class
-      references: 48
-      nearest: 4
-      contrast: 0.5
-      variety: 0.3
-    colours: {kind: colours, weight: 0.5}
-    siglip: {kind: clip, encoder: {kind: transformers, model: google/siglip-base-patch16-224}, weight: 0}   # only a judge
-  judge_rollouts: false
-  reliability_groups: 2
-  compare: {samples: 32, samples_per_prompt: 4}
+reinforcement: {steps: 36}   # more would cost so small a model its variety
 
-evaluation:
-  stages: [rl]
-  prompts: captions
-  samples_per_prompt: 2
-  sampling:            # those of unified-base.yaml
-    guidance: 2
-    final_guidance: 4
-    edit_guidance: 2.5
-    image_guidance: null
-    temperature: 0.9
-    final_temperature: 0.5
-    text_temperature: 0.1
-
-family_evaluation: {examples: 8, compare_with_start: true}   # a falling loss can hide images that got worse
-
-metrics: {samples: 32, searched: 1000}
+evaluation:            # the sampling of unified-base.yaml
+  sampling: {guidance: 2, final_guidance: 4, edit_guidance: 2.5, image_guidance: null, temperature: 0.9, final_temperature: 0.5}
+family_evaluation: {compare_with_start: true}   # a falling loss can hide images that got worse
 
 fit:
   # Real subject pairs and clips are too hard for the base, and many of them teach it to ignore its input.
-  mixture: {t2i: 0.63, understanding: 0.05, edit: 0.25, subject: 0.05, video: 0.02, text: 0.1}
-  source_defaults:
-    t2i: {shard_records: 64, drop_shards: 256}
-    edit: {shard_records: 32, drop_shards: 512}
-    subject: {shard_records: 32, drop_shards: 512, one_subject_per_folder: true}
-    video: {shard_records: 2, drop_shards: 512}
+  mixture: {t2i: 0.63, subject: 0.05, video: 0.02}
   pixels: [128]
   rules:
-    gpu:
-      when: {device: cuda}
-      values: {tokens.device: cuda, metrics.samples: 100, reinforcement.compare.samples: 256, family_evaluation.examples: 32}
-    remote_gpus:       # `auto` would not start a cluster's GPU nodes, or would evaluate on its head node's CPU
-      when: {remote_gpus: true}
-      values: {device: cuda}
-    all_gpus:          # one worker for each GPU, among which the fit splits each batch
-      when: {device: cuda}
-      values: {stages.pretrain_small.workers: $gpus, stages.pretrain_large.workers: $gpus, reinforcement.workers: $gpus}
     cpu:               # two cores take about 20 minutes for a few hundred records
-      when: {device: cpu, cluster: false}
       values:
-        curation.t2i.main_subject.max_images: 400   # the most typical ones
         curation.t2i.captions.max_asked: 8
-        curation.video.max_asked: 0                 # SmolVLM's texts between frames are vague, and spoil the next frame
-        tokens.views.flip: false                    # a mirror image takes as long to encode as another photo
+        curation.video.max_asked: 0   # SmolVLM's texts between frames are vague, and spoil the next frame
         stages.pretrain_small.readings.max_steps: 30
         stages.pretrain_large.readings.max_steps: 200
         reinforcement.steps: 10
-        reinforcement.prompts.captions: 16
         reinforcement.compare.samples: 16
         evaluation.samples_per_prompt: 1
-        metrics: null                               # they take three minutes; --set 'metrics={}' adds them
-    threads:
-      when: {device: cpu}
-      assumes: [reinforcement.workers]
-      values: {reinforcement.threads: $threads}
     no_grpo:           # The 10 steps that a CPU has time for hardly help. Setting any key of the section adds them.
       when: {device: cpu, cluster: false}
       assumes: [reinforcement]
       values: {reinforcement: null, evaluation.stages: [pretrain_large]}
-    shortlist:         # look at all photos coarsely, and in full only at three times as many as are kept
-      when: {device: cpu, cluster: false, min_images: 2000}
-      values: {curation.t2i.main_subject.shortlist: 3}
-    bf16:              # only with instructions for it: emulated bf16 is slower than fp32
-      when: {cpu_bf16: true}
-      assumes: [launcher]
-      values: {inference.precision: bf16}
-    dis:
-      when: {raft_unavailable: true}
-      assumes: [curation.video.flow]
-      values: {curation.video.flow: {kind: dis}}
-    readings:          # store no more views and packs than the stages read
-      values:
-        tokens.views.count: $readings
-        stages.pretrain_small.packing.max_packs: $readings
-        stages.pretrain_large.packing.max_packs: $readings

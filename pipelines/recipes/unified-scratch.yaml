@@ -153,7 +153,7 @@ fit:
     edit: {shard_records: 32, drop_shards: 512}
     subject: {shard_records: 32, drop_shards: 512, one_subject_per_folder: true}
     video: {shard_records: 2, drop_shards: 512}
-  pixels: [128, 256]
+  pixels: [128, 256]   # a smaller photograph has too few of the autoencoder's 8x8 cells
   max_cpu_pixels: 128
   rules:
     level:

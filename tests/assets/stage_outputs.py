@@ -6,12 +6,12 @@ from nextscale.assets.checks import Context, Published
 from nextscale.assets.graph import job_assets
 from nextscale.infra.outputs.catalogue import BASE_FIELDS, CATALOGUE, count_rows
 from nextscale.infra.outputs.manifest import Manifest, Output
-from nextscale.jobs.common.recipe import read_recipe
 from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
+from nextscale.pipelines.workspace.recipes.reading import read_recipe
 
 
 def folder_recipe(*overrides):
-    return read_recipe(str(SHIPPED / "folder.yaml"), list(overrides))
+    return read_recipe(str(SHIPPED / "folder.yaml"), ["sources.subject=t2i", *overrides])
 
 
 def output_of(folder, recipe, key, rows, others=(), inputs=None):

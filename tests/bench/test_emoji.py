@@ -9,6 +9,7 @@ import pyarrow.parquet as pq
 import pytest
 from PIL import Image
 from support import commit
+from tests.unfitted import draft
 
 from bench.data import emoji_data, emoji_scenes, emoji_text, emoji_things
 from bench.quality import emoji
@@ -18,7 +19,6 @@ from nextscale.jobs.common.models.exported import unknown_words
 from nextscale.jobs.common.models.resolve import exported_with
 from nextscale.jobs.evaluate.model_card import model_card
 from nextscale.model.text import load_text_tokenizer
-from nextscale.pipelines.workspace.recipes.drafting import draft
 
 
 @pytest.fixture(scope="module")

@@ -20,9 +20,10 @@ from typer.exceptions import TyperException
 
 import nextscale
 from nextscale.infra.config.yaml_model import _models_in
-from nextscale.jobs.common.recipe import Recipe, read_recipe
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.includes import list_shipped_files
 from nextscale.pipelines.cli.main import app
+from nextscale.pipelines.workspace.recipes.reading import read_recipe
 
 COMMANDS = typer.main.get_command(app).commands
 PAGES = {page.name: page.read_text(encoding="utf-8") for page in sorted(GUIDE.glob("*.md"))}

@@ -5,6 +5,7 @@ import re
 
 import pytest
 import yaml
+from tests.unfitted import draft
 
 import nextscale
 from docs.tools.markdown import anchor
@@ -16,7 +17,6 @@ from nextscale.jobs.common.fingerprints.baseline import AT_BASELINE
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.schema import TAGS, recipe_schema
 from nextscale.jobs.curate.scores.builtin_settings import BUILTINS
-from nextscale.pipelines.workspace.recipes.drafting import draft
 
 SCHEMA = json.loads((ROOT / "pipelines/recipes/recipe.schema.json").read_text())
 PAGE = (ROOT / "docs/reference/recipe.md").read_text(encoding="utf-8")

@@ -11,10 +11,10 @@ from typing import Any
 
 import pyarrow.parquet as pq
 from PIL import Image
+from tests.unfitted import begin
 
 from nextscale.assets.home.project import Project
 from nextscale.pipelines.workspace.home import Workspace
-from nextscale.pipelines.workspace.recipes.drafting import begin
 
 
 def encode_image(number: int) -> bytes:

@@ -15,6 +15,7 @@ import pytest
 import yaml
 from dagster._utils.schedules import schedule_execution_time_iterator
 from small_project import small_recipe
+from tests.unfitted import begin
 
 from nextscale.assets.execution.pools import CORES, GPU, ensure_limits
 from nextscale.assets.execution.sources import report_drops
@@ -25,7 +26,6 @@ from nextscale.infra.config.settings import HOME_VARIABLE, RECIPE_VARIABLE, prep
 from nextscale.pipelines.bring_up_to_date import ALONE
 from nextscale.pipelines.definitions import build_definitions
 from nextscale.pipelines.project import project_from_environment
-from nextscale.pipelines.workspace.recipes.drafting import begin
 
 FEW = ("sources.t2i.count=24", "sources.t2i.shard_records=12", "sources.t2i.drop_shards=1")
 STAGES = ("scored", "filtered", "topics", "balanced", "deduplicated", "captioned")

@@ -14,10 +14,10 @@ from tests.shipped_recipes import ALL_FAMILIES
 import nextscale
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.history import code_edits
-from nextscale.jobs.common.recipe import read_recipe
 from nextscale.jobs.train.trainer import StageTrainer
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.models.comparison import compare
+from nextscale.pipelines.workspace.recipes.reading import read_recipe
 
 LOSS, EDIT = "model/transformer/loss.py", "\nSMOOTHING = 0.1\n"
 CHECKOUT = code_edits.ROOT

@@ -9,11 +9,12 @@ from PIL import Image, ImageOps
 from tests.jobs.ingest.sources.listed_files import lines, put
 from tests.jobs.web_pages import make_image, make_text
 from tests.pipelines.inbox import encode_image
+from tests.unfitted import draft
 
 import nextscale
-from nextscale.jobs.common.recipe import read_recipe
 from nextscale.pipelines.cli.main import app
-from nextscale.pipelines.workspace.recipes.drafting import draft, list_shipped_files
+from nextscale.pipelines.workspace.recipes.drafting import list_shipped_files
+from nextscale.pipelines.workspace.recipes.reading import read_recipe
 
 OWN = (
     "name: mine\nmodel: {pretrained: builtin}\nsources: {t2i: {uri: ./photos}}\nstages: {tune: {steps: 30}}\n"

@@ -11,6 +11,7 @@ import dagster as dg
 import pytest
 import torch
 from tests.pretend_gpu_machine import pretend_gpu_machine, write_photos_inputs
+from tests.unfitted import draft
 from typer.testing import CliRunner
 
 import nextscale
@@ -26,7 +27,6 @@ from nextscale.infra.hardware.machines import Gpu, Machine
 from nextscale.infra.launching.launch import InProcessLauncher, RayJobsLauncher
 from nextscale.pipelines.api.build import run_request
 from nextscale.pipelines.cli.main import app
-from nextscale.pipelines.workspace.recipes.drafting import draft
 from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 from nextscale.pipelines.workspace.run_request import RunRequest
 

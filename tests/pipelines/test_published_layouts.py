@@ -16,13 +16,13 @@ from PIL import Image
 from published_layouts import LAYOUTS, QUESTION, Material, instruction
 from support import iter_documents
 from tests.pipelines.inbox import add_images
+from tests.unfitted import begin
 
 import nextscale
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.pack.contents import draw_fractions
 from nextscale.pipelines.cli.inspect import inspect
 from nextscale.pipelines.workspace.home import Workspace
-from nextscale.pipelines.workspace.recipes.drafting import begin
 
 M = Material()
 STAGES = ("edit/audited", "subject/confirmed", "understanding/dialogues", "video/interleaved")

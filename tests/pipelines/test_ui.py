@@ -23,6 +23,7 @@ from tests.pipelines.test_scheduling import REPOSITORY
 from tests.platforms import needs_linux
 from tests.ports import find_free_port
 from tests.shipped_recipes import ALL_FAMILIES
+from tests.unfitted import begin
 from tests.waiting import DEADLINE_SECONDS, child_process, wait_for_line, wait_until
 
 from nextscale.assets.execution.build import asset_key
@@ -33,7 +34,6 @@ from nextscale.jobs.common.encoders.int8 import probe_images
 from nextscale.jobs.sample_data.scenes.sample import make_sample
 from nextscale.pipelines.pages.generate.generate_page import MAX_HISTORY_BYTES, MAX_HISTORY_IMAGES
 from nextscale.pipelines.workspace.home import resume
-from nextscale.pipelines.workspace.recipes.drafting import begin
 
 DROP = "t2i-0000"
 MARKUP = '"><img src=x onerror=alert(1)> & #50%'

@@ -15,10 +15,10 @@ from tests.pipelines.browser import browser as browser
 from tests.pipelines.browser import click, sees, text_of, wait_on_page
 from tests.ports import find_free_port
 from tests.published import SIGLIP
+from tests.unfitted import begin
 from tests.waiting import child_process, wait_for_line
 
 from bench.data.hearts_data import write_hearts
-from nextscale.pipelines.workspace.recipes.drafting import begin
 
 FIRST = "return document.querySelector('.tile > a')?.title"
 

@@ -16,6 +16,7 @@ import pytest
 from fastapi.testclient import TestClient
 from PIL import Image
 from tests.jobs.common.vlm.server import VlmServer
+from tests.unfitted import begin
 from tests.unified_inputs import (
     FOLDERS,
     STAGES,
@@ -30,7 +31,6 @@ from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.jobs.common.media.tensors import to_tensor
 from nextscale.pipelines.cli.main import main
 from nextscale.pipelines.pages.app import create_app, open_site
-from nextscale.pipelines.workspace.recipes.drafting import begin
 
 pytestmark = pytest.mark.usefixtures("ray_session")
 

@@ -15,8 +15,8 @@ from nextscale.assets.graph import job_assets
 from nextscale.assets.partitions import partition_keys
 from nextscale.infra.outputs.manifest import digest
 from nextscale.jobs.common.fingerprints.places import as_compared
-from nextscale.jobs.common.recipe import read_recipe
 from nextscale.pipelines.workspace.recipes.drafting import list_shipped_files
+from nextscale.pipelines.workspace.recipes.reading import read_recipe
 
 
 def record(release):

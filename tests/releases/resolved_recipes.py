@@ -18,6 +18,7 @@ import pytest
 import torch
 from PIL import Image
 from tests.published import replace_local_folder
+from tests.unfitted import begin
 
 from nextscale import __version__
 from nextscale.assets.home.history.recipes import archive, recipe_bytes
@@ -25,7 +26,7 @@ from nextscale.infra.launching import cluster_survey
 from nextscale.infra.preflight import Cluster, Node
 from nextscale.model import hub
 from nextscale.pipelines.workspace.home import Workspace
-from nextscale.pipelines.workspace.recipes.drafting import SHIPPED, begin
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 
 FOLDER = "<folder>"

@@ -9,12 +9,13 @@ import pytest
 from tests.pipelines.cli.command_batch import run_commands
 from tests.releases.old_homes import RECIPE, OldProject
 from tests.shipped_recipes import list_required_settings
+from tests.unfitted import begin
 
 from docs.tools.baseline import format_baseline
 from nextscale.assets.home.history.recipes import parse_stored, recipe_bytes
 from nextscale.jobs.common.fingerprints.baseline import BASELINE, BASELINE_FILE, list_sections
-from nextscale.jobs.common.recipe import read_recipe
-from nextscale.pipelines.workspace.recipes.drafting import begin, list_shipped_files
+from nextscale.pipelines.workspace.recipes.drafting import list_shipped_files
+from nextscale.pipelines.workspace.recipes.reading import read_recipe
 
 ROOT = Path(__file__).parents[2]
 

@@ -14,19 +14,22 @@ from tests.releases.old_homes import RELEASES
 from tests.shipped_recipes import list_required_settings
 
 from nextscale.assets.graph import job_assets
+from nextscale.assets.home.history.layers import Layers, RecipeFile
+from nextscale.assets.home.home_file import HomeFile
 from nextscale.assets.partitions import partition_keys
 from nextscale.infra.config.section import Section
-from nextscale.infra.config.yaml_model import load_yaml_model
 from nextscale.infra.outputs.manifest import fingerprint
-from nextscale.jobs.common.fingerprints.baseline import FINGERPRINTED, KeptDefaults
+from nextscale.jobs.common.fingerprints.baseline import FINGERPRINTED
 from nextscale.jobs.common.fingerprints.places import as_compared
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.includes import parse_with_includes
+from nextscale.jobs.common.recipe.merge import Setting
 from nextscale.jobs.pack.settings import Packing
 from nextscale.pipelines.migrate.first_release import BEFORE_IT, LATER_STAGE
 from nextscale.pipelines.migrate.first_settings import settings_of, version_of
-from nextscale.pipelines.migrate.recipe_formats import convert_recipe
 from nextscale.pipelines.migrate.stored_recipes import _LAST_DEFAULTS
+from nextscale.pipelines.workspace.recipes.base_models import read_base_models
+from nextscale.pipelines.workspace.recipes.facts import Facts
+from nextscale.pipelines.workspace.recipes.recipe_draft import Draft
+from nextscale.pipelines.workspace.recipes.resolving import validate
 
 HERE = Path(__file__).parent
 RECORDED = {release: json.loads(record(release).read_text()) for release in RELEASES}
@@ -55,16 +58,10 @@ def load_released(folder, release, name, *settings):
 
 def load_as_then(path, settings):
     """Load a recipe with the defaults that a home of release 0.8.0 or earlier keeps."""
-
-    def convert(values):
-        values, of_format = convert_recipe(values)
-        return values, KeptDefaults(_LAST_DEFAULTS, of_format).context
-
-    def parse(text, path):
-        released = {one.stem: one.read_text() for one in Path(path).parent.glob("*.yaml")}
-        return parse_with_includes(text, path, released)
-
-    return load_yaml_model(Recipe, path, settings, parse=parse, convert=convert)
+    released = {one.stem: one.read_text() for one in Path(path).parent.glob("*.yaml")}
+    layers = Layers(file=RecipeFile(path=path, text=Path(path).read_text(), included=released))
+    draft = Draft("", layers, [*map(Setting.parse, settings)], home_file=HomeFile(defaults=_LAST_DEFAULTS))
+    return validate(draft, Facts(read_base_models(draft.merged, None))).recipe
 
 
 @pytest.mark.parametrize(("release", "name"), [(one, name) for one in RECORDED for name in RECORDED[one]])

@@ -37,6 +37,7 @@ from tests.releases.old_homes import (
     OldProject,
     unpack_release,
 )
+from tests.unfitted import begin, draft
 
 import nextscale
 from nextscale.assets.curate import t2i, understanding
@@ -54,7 +55,6 @@ from nextscale.pipelines.pages.training.launch_queue import LaunchQueue
 from nextscale.pipelines.pages.training.queue_entry import prepare_command
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.models.resolve import find_model
-from nextscale.pipelines.workspace.recipes.drafting import begin, draft
 
 LAST = ["training/pretrain", "evaluation/pretrain/fixed_prompts"]
 NOBODY = 65534

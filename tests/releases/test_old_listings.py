@@ -10,6 +10,7 @@ import pytest
 from ingest.sources.listed_files import lines, put, strip_to_old_home
 from small_project import small_recipe
 from tests.pipelines.inbox import add_images, encode_image
+from tests.unfitted import begin
 
 import nextscale
 from nextscale.assets.curate import edit
@@ -29,7 +30,6 @@ from nextscale.jobs.ingest.sources.shards import Shard
 from nextscale.jobs.ingest.sources.survey import scan
 from nextscale.jobs.ingest.sources.tabular import list_columns
 from nextscale.pipelines.workspace.home import Workspace
-from nextscale.pipelines.workspace.recipes.drafting import begin
 
 TURNS = [{"from": "human", "value": "<image>\nWhat is it?"}, {"from": "gpt", "value": "A kite."}]
 PAIR = {"control/a.png": "A", "target/a.png": "B"}

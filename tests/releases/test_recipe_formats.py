@@ -6,12 +6,12 @@ from pathlib import Path
 
 import pytest
 import yaml
+from tests.unfitted import draft
 
 import nextscale
 from nextscale.infra.errors import UserError
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.pipelines.project import load_recipe
-from nextscale.pipelines.workspace.recipes.drafting import draft
 
 OLD = Path(__file__).with_name("recipes-0.1.0")
 UNSTATED = OLD / "everything.yaml"

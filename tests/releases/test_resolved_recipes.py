@@ -48,6 +48,7 @@ CHANGED_FOR_NEW_HOMES = {
         "curation.video.max_asked",
         "family_evaluation.compare_with_start",
     ),
+    "folder": ("sources.subject",),
     "one-": ("curation.t2i.altered_copies",),
 }
 """The keys in which a new home may differ from one of the last release, by a pattern for the case's name."""

@@ -11,6 +11,7 @@ from tests.jobs.ingest.sources.listed_files import put
 from tests.pipelines.inbox import encode_image
 from tests.releases.old_homes import OldProject
 from tests.releases.test_homes import LAST, raise_version
+from tests.unfitted import begin, draft
 
 from nextscale.assets.curate import t2i
 from nextscale.assets.graph import job_assets
@@ -18,11 +19,11 @@ from nextscale.assets.job_asset import WrongResult
 from nextscale.assets.train import training
 from nextscale.infra.errors import UserError
 from nextscale.jobs.common import recipe as recipe_module
-from nextscale.jobs.common.recipe import read_recipe
 from nextscale.jobs.ingest.sources.selection import listed
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.recipes import drafting
-from nextscale.pipelines.workspace.recipes.drafting import begin, draft, list_shipped_files
+from nextscale.pipelines.workspace.recipes.drafting import list_shipped_files
+from nextscale.pipelines.workspace.recipes.reading import read_recipe
 
 OWN = (
     "name: mine\nmodel: {pretrained: builtin}\nsources: {t2i: {uri: ./a}}\nstages: {finetune: {steps: 30}}\n"

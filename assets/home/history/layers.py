@@ -7,9 +7,7 @@ can change one layer and leave the others alone, also after an upgrade.
 from __future__ import annotations
 
 import json
-from collections.abc import Sequence
 from operator import not_
-from typing import Self
 
 from pydantic import BaseModel, Field, JsonValue, field_validator
 
@@ -23,7 +21,7 @@ from nextscale.infra.outputs.formats import require_json_format
 from nextscale.jobs.common.fingerprints.baseline import Defaults
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.fit_section import RecipeChoice
-from nextscale.jobs.common.recipe.merge import Setting, drop_replaced
+from nextscale.jobs.common.recipe.merge import Setting
 
 FILE = "recipes/layers.json"
 FORMAT = 3
@@ -91,10 +89,6 @@ class Layers(BaseModel, frozen=True, extra="forbid"):
         if not all(name for one in settings for name in one.key.split(".")):
             raise ValueError("a key is not of the form key.subkey")
         return settings
-
-    def with_settings(self, settings: Sequence[Setting]) -> Self:
-        """Return the layers with more settings of the user, which replace earlier ones for the same keys."""
-        return self.model_copy(update={"settings": drop_replaced([*self.settings, *settings])})
 
 
 class HomeLayers(BaseModel, frozen=True, extra="forbid"):

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Annotated, Any, Self
 
-from pydantic import BeforeValidator, Field, ValidationInfo, create_model, model_validator
+from pydantic import BeforeValidator, Field, create_model, model_validator
 
 from nextscale.infra.config.section import Section, Weights
 from nextscale.model.transformer.config import OPTIONS, ExtraInput, InputFeatures, Passes, TransformerConfig
@@ -147,25 +147,6 @@ class Model(Section):
         """
         off = (name for name in OPTIONS if not (getattr(self, name) or getattr(TransformerConfig, name)))
         return self.model_copy(update={name: type(self).model_fields[name].default for name in off})
-
-    @model_validator(mode="before")
-    @classmethod
-    def _replace_the_files_model(cls, values: Any, info: ValidationInfo) -> Any:
-        """Let `--set model.pretrained=NAME` replace the recipe file's model, including its text tokenizer.
-
-        The file's `preset` and `sizes` are dropped. Its `text_tokenizer` is dropped if it was the replaced
-        model's default.
-        """
-        context = info.context or {}
-        overridden, written = context.get("overridden", ()), context.get("written", {}).get("model")
-        if "model.pretrained" not in overridden or "model" in overridden or not isinstance(written, dict):
-            return values
-        if not values["pretrained"]:
-            return values
-        replaced = {"preset", "sizes"}
-        if written.get("text_tokenizer") == (written.get("pretrained") or "builtin"):
-            replaced.add("text_tokenizer")
-        return {key: v for key, v in values.items() if key not in replaced or f"model.{key}" in overridden}
 
     @model_validator(mode="after")
     def _check(self) -> Self:

@@ -1,9 +1,8 @@
 """Define the recipe, the YAML config file that describes a whole project.
 
 Start with the class `Recipe` in this file. It combines the sections, which are pydantic models defined next
-to their jobs, and validates the references between them. Before validation, `inherited.py` fills in values
-from a pretrained model, `implied.py` adds the defaults that other keys imply, and `added_stages.py` checks
-the stages that `--set` adds. `merge.py` merges a recipe's layers, and `schema.py` generates the JSON Schema.
+to their jobs, and validates the references between them. Before validation, `implied.py` adds the defaults
+that other keys imply. `merge.py` merges a recipe's layers, and `schema.py` generates the JSON Schema.
 
 A *family* is a task type, such as `t2i`. A *level* is a training resolution. A *portion* is a set of
 documents with its own token share in a stage's mixture. A *home* is a project's output directory.
@@ -20,16 +19,13 @@ from typing import Annotated, Any, Literal, Self, TypeVar
 from pydantic import (
     BaseModel,
     Field,
-    ModelWrapValidatorHandler,
     PrivateAttr,
-    ValidationInfo,
     field_validator,
     model_validator,
 )
 
 from nextscale.infra.config.inference import Inference
 from nextscale.infra.config.section import Section, add_fields
-from nextscale.infra.config.yaml_model import _parse, _read, load_yaml_model
 from nextscale.infra.families import (
     BASE_FAMILY,
     BUILT_FROM,
@@ -39,19 +35,16 @@ from nextscale.infra.families import (
     TEXT_ONLY,
     import_family_module,
 )
-from nextscale.infra.notices import warn
 from nextscale.infra.outputs.document import Family
 from nextscale.jobs.benchmarks.decontamination.settings import Dataset
 from nextscale.jobs.benchmarks.settings import Benchmarks
 from nextscale.jobs.common.fingerprints.shipped_models import find_shipped
 from nextscale.jobs.common.models.card_settings import Card
 from nextscale.jobs.common.models.settings import Model
-from nextscale.jobs.common.recipe.added_stages import adapt_packing_defaults, check_added_stages
 from nextscale.jobs.common.recipe.code_revisions import CodeRevisions
 from nextscale.jobs.common.recipe.fit_section import FitSection
-from nextscale.jobs.common.recipe.implied import fill_implied_defaults, list_chosen_keys
-from nextscale.jobs.common.recipe.includes import Includes, parse_recipe
-from nextscale.jobs.common.recipe.inherited import inherit
+from nextscale.jobs.common.recipe.implied import fill_implied_defaults
+from nextscale.jobs.common.recipe.includes import Includes
 from nextscale.jobs.common.recipe.nightly_section import Nightly
 from nextscale.jobs.common.recipe.variants_section import Seeds, Variants
 from nextscale.jobs.common.training.checkpoints.settings import BEST
@@ -78,7 +71,7 @@ from nextscale.jobs.reinforce.settings import Reinforcement
 from nextscale.jobs.tokenize.diffusion.settings import Diffusion
 from nextscale.jobs.tokenize.extract.settings import FrameLevel, Tokens
 from nextscale.jobs.tokenize.tokenizer.settings import Tokenizer, TokenizerEvaluation
-from nextscale.jobs.train.settings import Stage, keep_chosen_mixtures, with_one_length
+from nextscale.jobs.train.settings import Stage
 
 FORMAT = 3
 """The current recipe format. `pipelines/migrate/` converts a recipe in an earlier format."""
@@ -474,30 +467,15 @@ class Recipe(Section):
             self.tokenizer.batch_sizes([self.levels[name] for name in self.tokenizer.levels])
         return self
 
-    # This validator comes last, so that it wraps all others and warnings are issued only for a valid recipe.
-    @model_validator(mode="wrap")
+    @model_validator(mode="before")
     @classmethod
-    def _prepare_values(
-        cls, values: Any, handler: ModelWrapValidatorHandler[Self], info: ValidationInfo
-    ) -> Self:
+    def _prepare_values(cls, values: Any) -> Any:
         if not isinstance(values, dict):
-            return handler(values)
+            return values
         _FormatKey.model_validate(values)
         if isinstance(stages := values.get("stages"), dict):
             values = values | {"stages": {name: one for name, one in stages.items() if one is not None}}
-        context = info.context or {}
-        written, overridden = context.get("written", {}), context.get("overridden", ())
-        values = inherit(with_one_length(values, overridden), written, context.get("home"), overridden)
-        chosen = list_chosen_keys(values, context.get("unchosen", written), context.get("chosen", overridden))
-        values = keep_chosen_mixtures(values, chosen)
-        values = fill_implied_defaults(values, overridden)
-        notices = check_added_stages(values, written, overridden)
-        recipe = handler(
-            adapt_packing_defaults(values, written, overridden, context.get("given", overridden))
-        )
-        for notice in () if context.get("is_quiet") else notices:
-            warn(notice)
-        return recipe
+        return fill_implied_defaults(values)
 
     @property
     def _inference(self) -> Inference:
@@ -683,24 +661,3 @@ class Recipe(Section):
         for name in (key or "").split("."):
             value = value and getattr(value, name)
         return bool(value)
-
-
-def read_recipe(path: str, overrides: list[str] | None = None, home: str | None = None) -> Recipe:
-    """Read and validate a recipe in the current format from a YAML file. No fit is applied.
-
-    A file with `fit.choose` stands for the recipe beside it that trains from scratch.
-
-    Args:
-        path: the path of a local YAML file.
-        overrides: `dotted.key=value` settings that override the file.
-        home: the output directory in which the recipe will run. Settings inherited from a hub model are read
-            at the commit that this home has pinned.
-
-    Raises:
-        UserError: the file cannot be read, is invalid, or is from a newer release. The message names the
-            line.
-    """
-    fit = _parse(_read(path), path)[1].get("fit")
-    if isinstance(fit, dict) and isinstance(choice := fit.get("choose"), dict):
-        path = os.path.join(os.path.dirname(path), f"{os.path.basename(str(choice.get('scratch')))}.yaml")
-    return load_yaml_model(Recipe, path, overrides, context={"home": home}, parse=parse_recipe)

@@ -6,33 +6,33 @@ and any object, including validated sections, if they come from Python.
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterator
-from contextlib import suppress
+import math
+from collections.abc import Iterator
+from itertools import pairwise
 from typing import Any
 
 from pydantic import BaseModel
 
-from nextscale.infra.config.section import get_default
 from nextscale.infra.families import FAMILY_SPECS
-from nextscale.jobs.train.settings import Stage
+from nextscale.jobs.pack.settings import Packing
 
 Values = dict[str, Any]
 
+_DEFAULT_HELD_OUT: float = Packing.model_fields["held_out"].default
 
-def fill_implied_defaults(values: Values, overridden: Collection[str] = ()) -> Values:
-    """Return a recipe's values with the defaults that follow from its sources and benchmarks.
 
-    Args:
-        values: the values before validation. They are not modified.
-        overridden: the dotted keys that a setting has changed.
-    """
-    has_new_data = any(key.startswith(("stages", "sources")) for key in overridden)
+def fill_implied_defaults(values: Values) -> Values:
+    """Return a copy of a recipe's values with the defaults that follow from its sources and stages."""
     for family in list_optional_sources(values):
         values = with_default(values, f"curation.{family}", {})
-        # A stored recipe spells out `null`, which would be invalid once a setting has mixed the family in.
-        is_needed = has_new_data and is_mixed(values, family) and f"curation.{family}" not in overridden
-        if is_needed and isinstance(curation := values["curation"], dict) and curation[family] is None:
-            values = values | {"curation": curation | {family: {}}}
+    for before, name in pairwise(stages if isinstance(stages := values.get("stages"), dict) else ()):
+        # No stage may hold out more than the previous one.
+        packings = [next(find_at_path(values["stages"][one], "packing"), None) for one in (before, name)]
+        if all(isinstance(one, dict) for one in packings):
+            limit = parse_held_out(next(find_at_path(packings[0], "held_out"), None))
+            if limit < _DEFAULT_HELD_OUT:
+                stage = with_default(values["stages"][name], "packing.held_out", limit)
+                values = values | {"stages": values["stages"] | {name: stage}}
     if "scene_albums" in find_at_path(values, "sources.subject.kind"):
         # The published results on synthetic albums were measured with these values.
         values = with_default(values, "curation.subject.min_similarity", 0.6)
@@ -43,23 +43,13 @@ def fill_implied_defaults(values: Values, overridden: Collection[str] = ()) -> V
     return {"metrics": None} | values if "metrics" in _list_given(values.get("benchmarks")) else values
 
 
-def list_chosen_keys(values: Values, before: Values, overridden: Collection[str]) -> list[str]:
-    """Return the overridden keys, with the keys of mixtures replaced by those of the weights that changed.
-
-    Args:
-        values: the values with the overrides, before validation.
-        before: the values without the overrides.
-    """
-    chosen = [key for key in overridden if key.split(".")[2:3] != ["mixture"]]
-    for stage in _list_given(values.get("stages")):
-        path = f"stages.{stage}.mixture"
-        old = _list_given(next(find_at_path(before, path), get_default(Stage.model_fields["mixture"])))
-        for name, weight in _list_given(next(find_at_path(values, path), None)).items():
-            is_set = path in overridden or f"{path}.{name}" in overridden
-            with suppress(TypeError, ValueError, OverflowError):  # Validation will report the weight.
-                if is_set and float(weight) != float(old.get(name, 0)):
-                    chosen.append(f"{path}.{name}")
-    return chosen
+def parse_held_out(value: Any) -> float:
+    """Return a stage's held-out fraction, or NaN if it is invalid, so that every comparison is false."""
+    try:
+        number = _DEFAULT_HELD_OUT if value is None else float(value)
+    except TypeError, ValueError, OverflowError:
+        return math.nan
+    return number if 0 <= number <= 0.5 else math.nan
 
 
 def list_optional_sources(values: Values) -> list[str]:

@@ -7,9 +7,9 @@ are pure, and work on values before validation, in which numbers may still be te
 from __future__ import annotations
 
 import json
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import cached_property, lru_cache
 from typing import Any, Literal, Self
 
 from pydantic import BaseModel
@@ -80,10 +80,34 @@ class Merged:
 
     values: Values
     origins: dict[str, Origin]
+    written: Values
+    """The values of the recipe's file."""
+    below_user: Values
+    """The values without the user's settings."""
+    layers: Sequence[Layer]
+
+    @cached_property
+    def settings(self) -> list[Setting]:
+        """The settings that apply on top of the file, in their order."""
+        return self.list_settings("base model", "fit", "user")
+
+    @cached_property
+    def keys(self) -> list[str]:
+        """The dotted keys of `settings`."""
+        return [one.key for one in self.settings]
+
+    def list_settings(self, *names: LayerName, only_new: bool = False) -> list[Setting]:
+        """Return the settings of some layers, without any that a later one of them replaces."""
+        layers = (one for one in self.layers if one.name in names and (one.is_new or not only_new))
+        return drop_replaced([one for layer in layers for one in layer.settings])
+
+    def get_layer(self, key: str) -> LayerName | None:
+        """Return the name of the layer that has set the value at a dotted key, or None if none has."""
+        return self.origins[key].layer.name if key in self.origins else None
 
 
 def merge(
-    written: Values, layers: Iterable[Layer], keeps_defaults: bool, kept: KeptDefaults | None = None
+    written: Values, layers: Sequence[Layer], keeps_defaults: bool, kept: KeptDefaults | None = None
 ) -> Merged:
     """Apply layers of settings to the values of a recipe's file. No argument is modified.
 
@@ -105,25 +129,38 @@ def merge(
             origins.pop(old, None)
         origins.update((inner, origin) for inner, _ in flatten(value, key))
 
+    def apply(layer: Layer, setting: Setting) -> None:
+        for section in _list_sections(setting.key):
+            now = get_value(values, section, ...)
+            if now is None and layer.name == "user" and origins.get(section, in_file).layer.name == "fit":
+                replace(section, get_value(written, section), in_file)
+            elif (
+                now is ...
+                and keeps_defaults
+                and isinstance(default := find_default(values, section, kept), dict)
+            ):
+                replace(section, default, Origin(Layer("default", ())))
+        replace(setting.key, setting.value, Origin(layer, setting))
+        for key in _list_excluded_keys(setting, values, origins):
+            replace(key, None, Origin(Layer("derived", ()), setting))
+
+    below_user = values
     for layer in layers:
+        below_user = copy_values(values) if layer.name == "user" and below_user is values else below_user
         for setting in layer.settings:
-            for section in _list_sections(setting.key):
-                now = get_value(values, section, ...)
-                if now is None and layer.name == "user" and origins.get(section, in_file).layer.name == "fit":
-                    replace(section, get_value(written, section), in_file)
-                elif (
-                    now is ...
-                    and keeps_defaults
-                    and isinstance(default := find_default(values, section, kept), dict)
-                ):
-                    replace(section, default, Origin(Layer("default", ())))
-            replace(setting.key, setting.value, Origin(layer, setting))
-            for key in _REPLACED_BY.get(setting.key, ()) if setting.value else ():
-                # Validation refuses two such keys in one command.
-                is_new = any(one.layer.is_new for inner, one in origins.items() if is_within(inner, key))
-                if get_value(values, key) is not None and not is_new:
-                    replace(key, None, Origin(Layer("derived", ()), setting))
-    return Merged(values, origins)
+            apply(layer, setting)
+    return Merged(values, origins, written, below_user, layers)
+
+
+def _list_excluded_keys(setting: Setting, values: Values, origins: Mapping[str, Origin]) -> list[str]:
+    """Return the keys whose earlier values a setting excludes. Validation refuses both in one command."""
+    keys = _REPLACED_BY.get(setting.key, ()) if setting.value else ()
+    new = [inner for inner, one in origins.items() if one.layer.is_new] if keys else []
+    return [
+        key
+        for key in keys
+        if get_value(values, key) is not None and not any(is_within(one, key) for one in new)
+    ]
 
 
 def drop_replaced(settings: Sequence[Setting]) -> list[Setting]:

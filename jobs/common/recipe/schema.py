@@ -29,13 +29,6 @@ Schema = dict[str, Any]
 _IMPLIED_TAGS = ("folder", "plugin", "residual")
 """The discriminator values that a recipe may omit, because they are the default choice."""
 
-_MAY_BE_OMITTED = {
-    # These keys can be inherited from `model.pretrained`: see `inherited.py`.
-    "Recipe": ("levels", "tokenizer"),
-    "Stage": ("level", "learning_rate", "packing"),
-    "Packing": ("max_tokens",),
-}
-
 
 def recipe_schema(recipe: type[BaseModel] = Recipe) -> Schema:
     """Return the JSON Schema of a recipe, with each key's type, limits, default and description.
@@ -60,18 +53,14 @@ def recipe_schema(recipe: type[BaseModel] = Recipe) -> Schema:
 def editor_schema() -> Schema:
     """Return the recipe's JSON Schema, relaxed for validating YAML files in an editor.
 
-    Keys that can be inherited from a pretrained model are optional. Scalars may have the types that an
-    editor's YAML parser gives them, which differ from ours.
+    No key is required, because it may come from an included recipe or a pretrained model. Scalars may have
+    the types that an editor's YAML parser gives them, which differ from ours.
     """
     schema = recipe_schema()
-    for name, keys in _MAY_BE_OMITTED.items():
-        section = schema["$defs"].get(name, schema)
-        section["required"] = [key for key in section["required"] if key not in keys]
+    for section in (schema, *schema["$defs"].values()):
+        section.pop("required", None)
     _accept_yaml_scalars(schema)
-    # A file that only chooses between two recipes has none of their sections.
-    chooses = {"properties": {"fit": {"type": "object", "required": ["choose"]}}, "required": ["fit"]}
-    required = schema.pop("required")
-    return schema | {"if": chooses, "else": {"required": required}}
+    return schema
 
 
 def _accept_yaml_scalars(node: Any) -> None:

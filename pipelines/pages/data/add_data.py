@@ -24,7 +24,7 @@ from nextscale.pipelines.pages.common.snapshot import Snapshot
 from nextscale.pipelines.pages.site import Here, Site, link
 from nextscale.pipelines.pages.training.queue_entry import QueueEntry
 from nextscale.pipelines.workspace.home import Workspace, resume
-from nextscale.pipelines.workspace.schedule import draft_with_schedule
+from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 from nextscale.pipelines.workspace.work_estimate import duration, estimate_seconds
 
 if TYPE_CHECKING:
@@ -130,7 +130,7 @@ def estimate(site: Here, token: str, offer: int) -> Response:
 
 
 def _estimate_offer(site: Site, token: str, offer: int) -> dict[str, Any]:
-    workspace = _draft(site, token, offer, downloads=False)
+    workspace = _draft(site, token, offer)
     assets, recipe = job_assets(workspace.recipe), workspace.recipe
     seconds = estimate_seconds(workspace, [one.key for one in assets])
     curation = [one.key for one in select(assets, _select_curation(workspace), upstream=True)]
@@ -148,7 +148,7 @@ def run(site: Here, token: str, offer: int, train: Annotated[bool, Form()] = Fal
     with site.changing_recipe():
         if _find(site, token).recipe != recipe_id(resume(site.home.uri).recipe):
             raise UserError("The project's recipe has changed since this inspection", fix="Reload the page")
-        workspace = _draft(site, token, offer, downloads=True)
+        workspace = _draft(site, token, offer)
         workspace.keep_recipe()
     site.commands.queue.submit(
         [QueueEntry(action="build", target="" if train else _select_curation(workspace))]
@@ -162,12 +162,10 @@ def _find(site: Site, token: str) -> _Inspection:
     return found
 
 
-def _draft(site: Site, token: str, number: int, downloads: bool) -> Workspace:
+def _draft(site: Site, token: str, number: int) -> Workspace:
     if not 0 <= number < len(offers := _find(site, token).offers) or offers[number].problem:
         raise HTTPException(404, "There is no such recipe.")
-    return draft_with_schedule(
-        site.home.uri, offers[number].recipe, offers[number].overrides, downloads=downloads
-    )
+    return draft_with_fit(site.home.uri, offers[number].recipe, offers[number].overrides)
 
 
 def _select_curation(workspace: Workspace) -> str:

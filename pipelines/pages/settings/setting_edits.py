@@ -7,18 +7,19 @@ showed. Only the keys whose texts differ are saved, so two tabs can edit differe
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.merge import Setting, get_value, is_within
+from nextscale.jobs.common.recipe.merge import Setting, get_value
 from nextscale.pipelines.pages.common.snapshot import Snapshot
 from nextscale.pipelines.pages.settings.setting_fields import list_fields
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.pending_work import list_assets_to_build
-from nextscale.pipelines.workspace.recipes.drafting import finish_draft, start_draft
-from nextscale.pipelines.workspace.recipes.fit import apply_fit
+from nextscale.pipelines.workspace.recipes.drafting import add_settings, start_draft
+from nextscale.pipelines.workspace.recipes.fit import build_workspace, resolve_draft
 from nextscale.pipelines.workspace.recipes.recipe_draft import Draft
+from nextscale.pipelines.workspace.recipes.resolving import Resolution
 from nextscale.pipelines.workspace.recipes.setting_notes import describe_settings
 
 _ORIGIN = "the Settings page"
@@ -65,32 +66,38 @@ def apply_edits(home: str, edits: Sequence[Edit]) -> tuple[Workspace, list[str]]
     """Return the home's recipe with the edits, without storing it, and notes on their side effects.
 
     Raises:
-        UserError: the edited recipe is invalid. If the message names an edited key, that is its `where`.
+        UserError: the edited recipe is invalid. Its `where` is the key of the edit that causes the error.
     """
     draft = start_draft(home, None)
     try:
-        for edit in edits:
-            draft = _add_setting(draft, edit.setting)
-        draft = apply_fit(draft)
-        workspace = finish_draft(draft)
+        resolution = _resolve_edits(draft, edits)
+        return build_workspace(resolution), describe_settings(resolution)
     except UserError as error:
-        named = (
-            one.setting.key for one in edits if one.setting.key in f"{error.where} {error.what} {error.fix}"
+        causes = (
+            one for one in edits if _find_error(draft, [e for e in edits if e is not one]) != str(error)
         )
-        key = max(named, key=len, default="")
+        key = next((one.setting.key for one in causes), "")
         raise UserError(error.what.removeprefix(f"{key}: "), key, error.fix) from error
-    return workspace, describe_settings(draft, workspace.recipe)
 
 
-def _add_setting(draft: Draft, setting: Setting) -> Draft:
-    """Add a setting to a draft. A section that is switched on again gets back the values of its file."""
-    if setting.text == "{}" and get_value(draft.merged.values, setting.key) is None:
-        others = [one for one in draft.layers.settings if one.key != setting.key]
-        restored = draft.with_layers(settings=others)
-        if get_value(restored.merged.values, setting.key) is not None:
-            return restored
-    anchors = [one for one in draft.anchors if not is_within(one.key, setting.key)]
-    return replace(draft, given=[*draft.given, setting], anchors=anchors)
+def _find_error(draft: Draft, edits: Sequence[Edit]) -> str | None:
+    try:
+        _resolve_edits(draft, edits)
+    except UserError as error:
+        return str(error)
+    return None
+
+
+def _resolve_edits(draft: Draft, edits: Sequence[Edit]) -> Resolution:
+    """Resolve a draft with the edits. A section that is switched on again gets back its file's values."""
+    for setting in (one.setting for one in edits):
+        restored = draft.with_layers(
+            settings=[one for one in draft.layers.settings if one.key != setting.key]
+        )
+        was_off = setting.text == "{}" and get_value(draft.merged.values, setting.key) is None
+        is_restored = was_off and get_value(restored.merged.values, setting.key) is not None
+        draft = restored if is_restored else add_settings(draft, [setting])
+    return resolve_draft(draft)
 
 
 def list_unbuilt(home: Snapshot, edited: Workspace) -> tuple[list[str], list[str]]:

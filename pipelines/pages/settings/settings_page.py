@@ -9,7 +9,6 @@ from typing import Annotated
 from fastapi import APIRouter, Query, Response
 from fastapi.responses import RedirectResponse
 
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.merge import is_within
 from nextscale.pipelines.pages.settings.setting_edits import apply_edits, list_unbuilt, read_edits
 from nextscale.pipelines.pages.settings.setting_fields import SettingField, list_fields
@@ -17,6 +16,7 @@ from nextscale.pipelines.pages.site import Here, link
 from nextscale.pipelines.pages.training.launch import Fields
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.recipes.drafting import start_draft
+from nextscale.pipelines.workspace.recipes.fit import resolve_draft
 from nextscale.pipelines.workspace.recipes.recipe_values import RecipeValue, list_values
 
 _COMMON = {
@@ -63,9 +63,7 @@ def show_settings(site: Here, section: Typed = "", words: Typed = "", saved: boo
         words=words,
         groups=groups,
         hidden=len(found[_MAX_MATCHES:]) if words else 0,
-        origins=_find_origins(
-            site.home.uri, recipe, [one.key for rows in groups.values() for _, one in rows]
-        ),
+        origins=_find_origins(site.home.uri, [one.key for rows in groups.values() for _, one in rows]),
         saved=saved,
         due=sum(not one.is_usable for one in home.stages.values()),
     )
@@ -126,10 +124,10 @@ def _group_common(fields: list[SettingField]) -> Groups:
     return groups
 
 
-def _find_origins(home: str, recipe: Recipe, keys: list[str]) -> dict[str, RecipeValue | None]:
+def _find_origins(home: str, keys: list[str]) -> dict[str, RecipeValue | None]:
     """Return the value that explains each key. Within a section, the user's values come first."""
-    draft, tops = start_draft(home, None), {key.partition(".")[0] for key in keys}
-    values = [one for top in tops for one in list_values(draft, recipe, top)]
+    resolution, tops = resolve_draft(start_draft(home, None)), {key.partition(".")[0] for key in keys}
+    values = [one for top in tops for one in list_values(resolution, top)]
     values.sort(key=lambda one: (one.layer != "user", one.layer == "default"))
     exact = {one.key: one for one in values}
     return {

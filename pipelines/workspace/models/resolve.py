@@ -15,7 +15,7 @@ import re
 import shlex
 import sys
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from nextscale.infra.config.settings import resolve_home
 from nextscale.infra.errors import UserError
@@ -126,22 +126,6 @@ def expand_name(home: str, text: str) -> str:
     """
     name, at, step = text.partition("@")
     return f"{find_named_run(home, name) or name}{at}{step}"
-
-
-def expand_start_names(home: str, values: dict[str, Any]) -> dict[str, Any]:
-    """Return a recipe's values, before validation, with `expand_name` applied to each `start_from`.
-
-    A model's name takes precedence over a folder of the same name in the working directory.
-    """
-
-    def expand(training: Any) -> Any:
-        start = training.get("start_from") if isinstance(training, dict) else None
-        return training | {"start_from": expand_name(home, start)} if isinstance(start, str) else training
-
-    found = {key: expand(one) if key == "reinforcement" else one for key, one in values.items()}
-    if isinstance(stages := values.get("stages"), dict):
-        found["stages"] = {name: expand(stage) for name, stage in stages.items()}
-    return found
 
 
 def _home_of(text: str) -> str | None:

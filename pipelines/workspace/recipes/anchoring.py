@@ -8,13 +8,10 @@ home's stored recipe, through *anchors*.
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable
 from functools import partial
-from typing import Any, TypeVar
+from typing import TypeVar
 
-from nextscale.infra.config.safe_yaml import copy_values
-from nextscale.infra.config.yaml_model import _set
 from nextscale.infra.files import storage
 from nextscale.infra.plugins.settings import plugins_in
 from nextscale.jobs.common.fingerprints.places import is_own_path, map_places
@@ -23,22 +20,12 @@ from nextscale.jobs.common.recipe.merge import Values, get_value
 from nextscale.jobs.reinforce.settings import Reinforcement
 from nextscale.jobs.train.settings import Stage
 from nextscale.pipelines.workspace.home import Workspace
-from nextscale.pipelines.workspace.models.resolve import choose_model, is_stored_model
+from nextscale.pipelines.workspace.models.resolve import choose_model, expand_name, is_stored_model
 from nextscale.pipelines.workspace.recipes.recipe_changes import list_changes
+from nextscale.pipelines.workspace.recipes.recipe_draft import Anchor
+from nextscale.pipelines.workspace.recipes.validation import list_starts
 
 T = TypeVar("T", Stage, Reinforcement)
-
-
-@dataclass(frozen=True)
-class Anchor:
-    """The resolved form of a relative path, a plug-in or a model's name.
-
-    `values`, by dotted key, replace `written` while the layers still give it at `key`.
-    """
-
-    key: str
-    written: Any
-    values: dict[str, Any]
 
 
 def find_anchors(written: Values, recipe: Recipe) -> list[Anchor]:
@@ -53,56 +40,45 @@ def find_anchors(written: Values, recipe: Recipe) -> list[Anchor]:
     return [one for one in anchors if one.written is not None]
 
 
-def apply_anchors(values: Values, anchors: Sequence[Anchor]) -> tuple[Values, list[str]]:
-    """Return a copy of the merged values with the anchors applied, and the targets of anchored plug-ins."""
-    values, targets = copy_values(values), []
-    for anchor in (one for one in anchors if get_value(values, one.key) == one.written):
-        for key, value in anchor.values.items():
-            _set(values, key, value)
-        targets += [anchor.values[anchor.key]] if anchor.key.endswith(".target") else []
-    return values, targets
+def find_start_names(home: str, values: Values) -> dict[str, str]:
+    """Return each `start_from` of a recipe's values, and its text with a model's id in place of its name.
+
+    A model's name takes precedence over a folder of the same name in the working directory.
+    """
+    return {one["start_from"]: expand_name(home, one["start_from"]) for one in list_starts(values)}
 
 
-def anchor_recipe(recipe: Recipe, path: str, home: str, stored: Workspace | None) -> Recipe:
+def anchor_paths(recipe: Recipe, home: str, before: Recipe | None) -> Recipe:
     """Return a recipe with absolute paths, and with the folder of each stored model that it starts from.
 
     Args:
-        path: the recipe's file.
-        stored: the home with its stored recipe, or None for a new home.
+        before: the home's stored recipe, or None for a new home.
 
     Raises:
-        UserError: a variant is not valid, or the home lacks a model or checkpoint that `start_from` names.
+        UserError: the home lacks a model or checkpoint that `start_from` names.
     """
-
-    def anchor(one: Recipe) -> Recipe:
-        # Dagster runs in another working directory, where relative paths would be wrong.
-        one = map_places(one, storage.absolute, _absolute_weights)
-        return _map_starts(one, partial(_find_start_folder, stored)) if stored else one
-
-    recipe = anchor(recipe)
-    if not recipe.variants:
-        return recipe
-    from nextscale.pipelines.workspace.recipes.variants import with_checked_variants
-
-    return with_checked_variants(recipe, path, home, anchor)
+    # Dagster runs in another working directory, where relative paths would be wrong.
+    recipe = map_places(recipe, storage.absolute, make_weights_absolute)
+    return _map_starts(recipe, partial(_find_start_folder, home, before)) if before else recipe
 
 
-def _absolute_weights(name: str) -> str:
+def make_weights_absolute(name: str) -> str:
+    """Return the absolute path of local weights. The name of any other model is unchanged."""
     return storage.absolute(name) if is_own_path(name) else name
 
 
-def _find_start_folder(workspace: Workspace, start: str) -> str:
+def _find_start_folder(home: str, before: Recipe, start: str) -> str:
     """Return the folder of a stored model or checkpoint (`<model>@<step>`). Other texts are unchanged."""
     name, _, step = start.partition("@")
     is_path = storage.is_absolute(name) or os.path.exists(name)
-    if (is_path and not step) or not is_stored_model(workspace.home, name):
+    if (is_path and not step) or not is_stored_model(home, name):
         return start
-    model = choose_model(workspace, name, None, step=step or None)
+    model = choose_model(Workspace(home, before), name, None, step=step or None)
     if step:
         return model.weights
     # A local folder is fingerprinted by its content, and a training's output folder can still gain files.
     # Its `model` subfolder does not change.
-    return model.place.folder if storage.is_remote(workspace.home) else f"{model.place.folder}/model"
+    return model.place.folder if storage.is_remote(home) else f"{model.place.folder}/model"
 
 
 def _map_starts(recipe: Recipe, convert: Callable[[str], str]) -> Recipe:

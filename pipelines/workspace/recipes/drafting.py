@@ -1,8 +1,6 @@
-"""Collect the layers of the recipe that a command should use, and resolve them into a `Workspace`.
+"""Collect the layers of the recipe that a command should use into a `Draft`.
 
-The recipe is a YAML file, a shipped recipe, or a recipe that is stored in the home. `start_draft` collects
-its layers and `finish_draft` resolves them. In between, `fit.py` can add the layers of the fit and the base
-model.
+The recipe is a YAML file, a shipped recipe, or a recipe that is stored in the home.
 """
 
 from __future__ import annotations
@@ -11,11 +9,19 @@ import difflib
 import os
 import re
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
 from nextscale.assets.home.history.fit import Fit
-from nextscale.assets.home.history.layers import HomeLayers, Layers, RecipeFile, freeze_recipe, read_layers
+from nextscale.assets.home.history.layers import (
+    Choice,
+    HomeLayers,
+    Layers,
+    RecipeFile,
+    freeze_recipe,
+    read_layers,
+)
 from nextscale.assets.home.history.recipes import read_archived, recipe_id
 from nextscale.assets.home.home_file import read_home_file
 from nextscale.infra.config import yaml_model
@@ -25,64 +31,38 @@ from nextscale.infra.files import storage
 from nextscale.infra.notices import Notice, warn
 from nextscale.jobs.common.fingerprints.baseline import list_changed_defaults
 from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.recipe.defaults import find_default
 from nextscale.jobs.common.recipe.includes import SHIPPED as SHIPPED
 from nextscale.jobs.common.recipe.includes import find_whole_include, read_included
 from nextscale.jobs.common.recipe.includes import list_shipped_files as list_shipped_files
-from nextscale.jobs.common.recipe.merge import Setting, is_within, overlaps
+from nextscale.jobs.common.recipe.merge import (
+    Setting,
+    drop_replaced,
+    get_value,
+    is_within,
+    make_settings,
+    overlaps,
+)
 from nextscale.pipelines.workspace.home import Workspace, _find_stored, resume
 from nextscale.pipelines.workspace.recipes.anchoring import find_anchors
 from nextscale.pipelines.workspace.recipes.file_settings import list_contested_settings, list_file_settings
+from nextscale.pipelines.workspace.recipes.fit_rules import ASKED
 from nextscale.pipelines.workspace.recipes.layer_matching import match_recipe
-from nextscale.pipelines.workspace.recipes.plugin_trust import trust_named_plugins
-from nextscale.pipelines.workspace.recipes.recipe_choice import follow_settings, open_choice
+from nextscale.pipelines.workspace.recipes.recipe_choice import list_candidates
 from nextscale.pipelines.workspace.recipes.recipe_draft import Draft
 from nextscale.pipelines.workspace.recipes.recipe_values import require_key
 
 _EDITED = "a change of the stored recipe"
 """The origin of a value that the stored recipe has although its layers do not give it."""
 
-_UNFITTED = "this home began without a fit"
+_KEPT = "the home's earlier recipe"
+
+UNFITTED = "this home began without a fit"
 
 
 def shipped_recipes() -> Iterator[str]:
     """Return the names of the recipes that come with the package, in alphabetical order."""
     return iter(list_shipped_files())
-
-
-def draft(home: str | None, recipe: str | None, overrides: list[str] | None = None) -> Workspace:
-    """Read a recipe, apply the overrides, and return it as a `Workspace` without storing it in the home.
-
-    The recipe's sources do not have to exist yet. No fit is chosen, so a recipe's file runs as it is written.
-
-    Args:
-        home: a folder or `s3://bucket/prefix`. Default: `$NEXTSCALE_HOME`, else `./.nextscale`.
-        recipe: a YAML file, or the name of a shipped recipe. Default: the recipe stored in the home.
-        overrides: `dotted.key=value` settings that override the file.
-
-    Raises:
-        UserError: the recipe cannot be read or is invalid.
-    """
-    started = start_draft(home, recipe, overrides or ())
-    if started.is_named and (choice := started.layers.choice):
-        choice = choice.model_copy(update={"size": "off", "continues": False, "reason": _UNFITTED})
-        started = started.with_layers(choice=choice)
-        started = started.with_known(choices={choice.key: choice} | started.known.choices)
-    started = follow_settings(started)
-    if started.is_named and started.fit_section.has_choices:
-        # A later run with the fit would otherwise train again.
-        unfitted = {started.fit_key: Fit(pixels=None, reason=_UNFITTED)}
-        started = started.with_known(fits=unfitted | started.known.fits)
-    return finish_draft(started)
-
-
-def begin(home: str | None, recipe: str | None, overrides: list[str] | None = None) -> Workspace:
-    """Read a recipe, apply the overrides, store it as the home's current recipe, and return the workspace.
-
-    Arguments and errors are as for `draft`.
-    """
-    workspace = draft(home, recipe, overrides)
-    workspace.keep_recipe()
-    return workspace
 
 
 def adopt_recipe(home: str, recipe: Recipe, origin: str) -> Workspace:
@@ -91,13 +71,17 @@ def adopt_recipe(home: str, recipe: Recipe, origin: str) -> Workspace:
     No plug-in becomes trusted, because the user has not named the recipe's file.
     """
     matched = _move_to(start_draft(home, None), recipe, origin)
-    workspace = Workspace(matched.home, recipe, layers=_record_layers(matched, recipe))
+    workspace = Workspace(matched.home, recipe, layers=record_layers(matched, recipe))
     workspace.keep_recipe()
     return workspace
 
 
 def start_draft(
-    home: str | None, recipe: str | None, overrides: Sequence[str] = (), unset: Sequence[str] = ()
+    home: str | None,
+    recipe: str | None,
+    overrides: Sequence[str] = (),
+    unset: Sequence[str] = (),
+    asked: str | None = None,
 ) -> Draft:
     """Collect the layers of a recipe, and the settings of the present command.
 
@@ -105,9 +89,11 @@ def start_draft(
     settings of earlier commands.
 
     Args:
+        home: a folder or `s3://bucket/prefix`. Default: `$NEXTSCALE_HOME`, else `./.nextscale`.
         recipe: a YAML file, the name of a shipped recipe, or the id of a recipe in the home's history.
         overrides: `dotted.key=value` settings.
         unset: the dotted keys whose earlier settings are taken back.
+        asked: the value of `--fit`, with which a new fit replaces the stored one.
 
     Raises:
         UserError: there is no such recipe, or an override is malformed.
@@ -119,34 +105,74 @@ def start_draft(
     if recipe is not None and archived is None:
         if unset:
             raise UserError("a named recipe starts without earlier settings", "--unset", "Leave out --recipe")
-        started = _start_from_file(place, recipe, stored, known, given)
-        return replace(started, given=[*started.given, *given])
-    assert stored is not None
-    started = _restore(stored, known)
-    if archived:
-        started = _move_to(started, archived, f"the recipe {recipe}")
-    for key in unset:
-        started = started.with_layers(settings=_take_back(started.layers.settings, key, stored.recipe))
-    anchors = [one for one in started.anchors if not any(overlaps(one.key, new.key) for new in given)]
-    return replace(started, given=given, anchors=anchors)
+        draft = _start_from_file(place, recipe, stored.recipe if stored else None, known, given)
+    else:
+        assert stored is not None
+        draft = _restore(stored, known)
+        draft = _move_to(draft, archived, f"the recipe {recipe}") if archived else draft
+        for key in unset:
+            draft = draft.with_layers(settings=_take_back(draft.layers.settings, key, stored.recipe))
+    draft = _keep_schedule(add_settings(draft, given))
+    return _drop_fit(draft, asked) if asked else draft
 
 
-def finish_draft(finished: Draft) -> Workspace:
-    """Resolve a draft into a workspace, with the layers that `Workspace.keep_recipe` will store.
+def add_settings(draft: Draft, settings: Sequence[Setting]) -> Draft:
+    """Return a draft with more settings of the present command."""
+    anchors = [one for one in draft.anchors if not any(overlaps(one.key, new.key) for new in settings)]
+    return replace(draft, given=[*draft.given, *settings], anchors=anchors)
 
-    Raises:
-        UserError: the recipe is invalid.
+
+def record_layers(draft: Draft, recipe: Recipe) -> HomeLayers:
+    """Return what the home should store as its layers once it has the draft's recipe."""
+    known, file, choice = draft.known, draft.layers.file, draft.layers.choice
+    changes = {
+        "file": file.model_copy(update={"path": storage.absolute(file.path)}),
+        # A recipe without image sizes is not called fitted if none of its rules holds.
+        "fit": draft.fit if draft.fit_section.pixels or draft.parts else None,
+        "settings": drop_replaced(draft.settings),
+        "recipe": recipe_id(recipe),
+    }
+    if (layers := draft.layers.model_copy(update=changes)) == known.current:
+        return known
+    previous = known.find_layers(recipe_id(draft.before)) if draft.before else None
+    choices = known.choices | ({choice.key: choice} if choice else {})
+    return known.model_copy(update={"current": layers, "previous": previous, "choices": choices})
+
+
+def _keep_schedule(draft: Draft) -> Draft:
+    """Give a named recipe the home's `nightly`, unless it has its own. Dagster leaves the schedule on."""
+    if not (draft.is_named and draft.before) or "nightly" in draft.unfitted.values:
+        return draft
+    times = draft.before.nightly.model_dump(mode="json", exclude_defaults=True)
+    return draft.with_layers(settings=make_settings({f"nightly.{k}": one for k, one in times.items()}, _KEPT))
+
+
+def _drop_fit(draft: Draft, asked: str) -> Draft:
+    """Remove the decisions that `--fit` makes again.
+
+    A command with `--fit SIZE` that is repeated on a cluster keeps its fit. Otherwise a node that has left or
+    joined would change the batches, and so restart the trainings.
     """
-    recipe = finished.resolve(warns=True)
-    trust_named_plugins(finished, recipe)
-    layers = _record_layers(finished, recipe)
-    return Workspace(
-        finished.home, recipe, finished.layers.fit, layers=layers, fit_problem=finished.fit_problem
+    if choice := draft.layers.choice:
+        size = asked if asked != "auto" else None
+        draft = draft.with_layers(choice=Choice(key=choice.key, section=choice.section, size=size))
+    dropped = {one.fit_key for one in list_candidates(draft) if not _is_repeated(one, asked)}
+    fits = {key: fit for key, fit in draft.known.fits.items() if key not in dropped}
+    return replace(draft.with_known(fits=fits), asked=asked)
+
+
+def _is_repeated(draft: Draft, asked: str) -> bool:
+    fit, before, values = draft.fit, draft.before, draft.merged.values
+    if not (fit and before and before.runs_on_cluster and fit.on_cluster is not False):
+        return False
+    now = [get_value(values, key, find_default(values, key)) for key in ("launcher", "device")]
+    return (
+        str(fit.pixels) == asked and fit.reason.startswith(ASKED) and now == [before.launcher, before.device]
     )
 
 
 def _start_from_file(
-    home: str, recipe: str, stored: Workspace | None, known: HomeLayers, given: Sequence[Setting]
+    home: str, recipe: str, before: Recipe | None, known: HomeLayers, given: Sequence[Setting]
 ) -> Draft:
     """Start a draft from a user's file, or from a shipped recipe as the home first ran it.
 
@@ -164,27 +190,39 @@ def _start_from_file(
         raise UserError("no such recipe", recipe, fix)
     name = next((f"name={one.value}" for one in reversed(given) if one.key == "name" and shipped), "")
     shipped = name if name in known.shipped else shipped
-    file = known.shipped.get(shipped) or (_read_installed(path) if shipped else read_recipe_file(path, known))
+    file = known.shipped.get(shipped) or (read_installed(path) if shipped else read_recipe_file(path, known))
     if base := find_whole_include(file.text, file.path):
-        started = _start_from_file(home, base, stored, known, given)
-        return replace(started, given=list_file_settings(file, started.written), including_file=file)
-    started = Draft(
-        home, Layers(file=file), stored=stored, known=known, home_file=read_home_file(home), is_named=True
+        draft = _start_from_file(home, base, before, known, given)
+        return replace(draft, given=list_file_settings(file, draft.written), user_file=path)
+    draft = Draft(
+        home, Layers(file=file), before=before, known=known, home_file=read_home_file(home), is_named=True
     )
     if shipped:
-        started = started.with_known(shipped={shipped: file} | known.shipped)
-    else:
-        started = replace(started, given=list_contested_settings(started))
-    return open_choice(replace(started, is_own_file=not shipped), _read_shipped)
+        return open_choice(draft.with_known(shipped={shipped: file} | known.shipped))
+    return open_choice(replace(draft, given=list_contested_settings(draft), user_file=path))
 
 
-def _read_shipped(name: str) -> RecipeFile | None:
-    """Return the installed file of a shipped recipe, or None if there is no recipe of that name."""
-    path = list_shipped_files().get(name)
-    return _read_installed(str(path)) if path else None
+def open_choice(draft: Draft) -> Draft:
+    """Replace a file with `fit.choose` by its recipe that trains from scratch, until the choice is made.
+
+    Raises:
+        UserError: the file has further keys, or names a recipe that is not shipped.
+    """
+    if get_value(draft.written, "fit.choose") is None or not (section := draft.fit_section.choose):
+        return draft
+    if others := sorted({*draft.written, *draft.written["fit"]} - {"format", "name", "fit", "choose"}):
+        fix = f"Use --set, or edit a copy of {section.base}.yaml or {section.scratch}.yaml"
+        raise UserError(f"a file with fit.choose cannot set {others[0]}", draft.locate("fit.choose"), fix)
+    files, installed = dict(draft.known.shipped), list_shipped_files()
+    for name in (name for name in (section.base, section.scratch) if name not in files):
+        if name not in installed:
+            raise UserError(f"no recipe {name!r} is shipped", draft.locate("fit.choose"), "Check the name")
+        files[name] = read_installed(str(installed[name]))
+    choice = draft.known.choices.get(draft.fit_key) or Choice(key=draft.fit_key, section=section)
+    return draft.with_known(shipped=files).with_layers(file=files[section.scratch], choice=choice)
 
 
-def _read_installed(path: str) -> RecipeFile:
+def read_installed(path: str) -> RecipeFile:
     """Read a shipped recipe's file, together with the current defaults, on which its text relies."""
     return read_recipe_file(path).model_copy(update={"defaults": list_changed_defaults()})
 
@@ -206,19 +244,21 @@ def read_recipe_file(path: str, known: HomeLayers | None = None) -> RecipeFile:
 
 def _restore(stored: Workspace, known: HomeLayers) -> Draft:
     """Return the draft that gives the home's stored recipe, even if that recipe was edited since."""
-    layers = known.find_layers(recipe_id(stored.recipe))
-    layers, home_file = layers or freeze_recipe(stored.home, stored.recipe), read_home_file(stored.home)
-    started = Draft(stored.home, layers, stored=stored, known=known, home_file=home_file)
-    anchors = find_anchors(started.merged.values, stored.recipe)
-    return match_recipe(replace(started, anchors=anchors), stored.recipe, _EDITED)
+    home, recipe = stored.home, stored.recipe
+    layers = known.find_layers(recipe_id(recipe)) or freeze_recipe(home, recipe)
+    draft = Draft(home, layers, before=recipe, known=known, home_file=read_home_file(home))
+    with suppress(UserError):  # If the `fit` section is invalid, no layers give the recipe.
+        if draft.fit_section.has_choices and (layers.fit or draft.parts or not draft.fit):
+            draft = draft.with_fit(layers.fit or Fit(pixels=None, reason=UNFITTED))
+        draft = replace(draft, anchors=find_anchors(draft.merged.values, recipe))
+    return match_recipe(draft, recipe, _EDITED)
 
 
-def _move_to(started: Draft, recipe: Recipe, origin: str) -> Draft:
+def _move_to(draft: Draft, recipe: Recipe, origin: str) -> Draft:
     """Change the draft of the home's stored recipe so that it gives another of the home's recipes."""
-    assert started.stored is not None
-    if recipe.name != started.stored.recipe.name:  # The layers of another recipe would explain nothing.
-        started = replace(started, layers=freeze_recipe(started.home, recipe), anchors=())
-    return match_recipe(started, recipe, origin)
+    if draft.before and recipe.name != draft.before.name:  # Another recipe's layers would explain nothing.
+        draft = replace(draft, layers=freeze_recipe(draft.home, recipe), anchors=())
+    return match_recipe(draft, recipe, origin)
 
 
 def _find_archived(stored: Workspace, name: str) -> Recipe | None:
@@ -246,15 +286,3 @@ def _take_back(settings: Sequence[Setting], key: str, recipe: Recipe) -> list[Se
         require_key(recipe, key, "--unset", keys)
     warn(Notice(f"--unset {key}: there is no such setting. Your settings: {', '.join(keys) or 'none'}"))
     return left
-
-
-def _record_layers(finished: Draft, recipe: Recipe) -> HomeLayers:
-    """Return what the home should store as its layers once it has the draft's recipe."""
-    known, file = finished.known, finished.layers.file
-    file = file.model_copy(update={"path": storage.absolute(file.path)})
-    layers = finished.layers.with_settings(finished.given)
-    layers = layers.model_copy(update={"file": file, "recipe": recipe_id(recipe)})
-    if layers == known.current:
-        return known
-    previous = known.find_layers(recipe_id(finished.stored.recipe)) if finished.stored else None
-    return known.model_copy(update={"current": layers, "previous": previous})

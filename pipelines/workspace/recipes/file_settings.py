@@ -65,14 +65,14 @@ def _keeps_other_value(draft: Draft, setting: Setting) -> bool:
     Applying the setting would then train again, although the user has changed nothing.
     """
     file, current = draft.layers.file, draft.known.current
-    if not (draft.stored and current and current.fit):
+    if not (draft.before and current and current.fit):
         return False
     if (current.file.path, current.file.text) != (storage.absolute(file.path), file.text):
         return False
     if any(overlaps(one.key, setting.key) for one in current.settings):
         return False
     fitted = [key for values in (*current.fit.parts.values(), current.adaptations) for key in values]
-    value = get_value(to_json(draft.stored.recipe), setting.key)
+    value = get_value(to_json(draft.before), setting.key)
     if is_same_value(value, setting.value) or not any(overlaps(key, setting.key) for key in fitted):
         return False
     fix = f"To use the file's value: --set {setting.key}={setting.text}"

@@ -5,26 +5,22 @@ Unlike the image size, these are derived again whenever the user's settings chan
 
 from __future__ import annotations
 
-import math
-import os
-from dataclasses import replace
 from typing import Any
 
-from nextscale.assets.home.history.layers import Layers, Recommendations
+from nextscale.assets.home.history.layers import Layers
+from nextscale.infra.config.safe_yaml import convert_unquoted
 from nextscale.infra.families import DEFAULT_WEIGHTS, SOURCE_SPECS, SPECS
-from nextscale.infra.files import storage
-from nextscale.jobs.common.fingerprints.shipped_models import find_shipped
-from nextscale.jobs.common.models.finetune_defaults import read_finetune_settings
 from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.recipe.defaults import find_default
+from nextscale.jobs.common.recipe.exported_model import PRETRAINED, ExportedModel
 from nextscale.jobs.common.recipe.fit_section import FittedSource
 from nextscale.jobs.common.recipe.merge import flatten, get_value, is_same_value, is_within
 from nextscale.jobs.ingest.sources.settings import Sources
+from nextscale.pipelines.workspace.recipes.facts import Facts
 from nextscale.pipelines.workspace.recipes.fit_mixture import mix_sources
 from nextscale.pipelines.workspace.recipes.recipe_changes import to_json
 from nextscale.pipelines.workspace.recipes.recipe_draft import Draft
-
-_STAGE = "finetune"
-"""The stage for which a model's `finetune.json` recommends settings."""
+from nextscale.pipelines.workspace.recipes.validation import derive_values, list_stages
 
 _LOCATION_KEYS = ("kind", "uri", "parts", "target")
 """The keys of a source that say which data it is."""
@@ -33,28 +29,22 @@ _PLACEHOLDER = {"kind": "mix", "parts": {"placeholder": {"kind": "scenes", "coun
 """The `t2i` source that `fit.sources` gives a recipe without captioned images. It is not trained on."""
 
 
-def adapt_to_sources_and_model(draft: Draft) -> Draft:
+def adapt_to_sources_and_model(draft: Draft, facts: Facts) -> Draft:
     """Return a draft with the base model's recommendations, and the fit's values for its sources and levels.
 
     Raises:
-        UserError: the recipe is invalid, or the model's recommendations cannot be read.
+        UserError: the recipe needs the settings of a base model that cannot be read.
     """
-    section, bare = draft.fit_section, draft
-    if draft.layers.adaptations or draft.layers.recommendations:
-        bare = draft.with_layers(adaptations={}, recommendations=None)
-    if not (section.sources or section.mixture or section.recommendations or section.pad):
-        return bare
-    earlier = draft.known.current if draft.is_named else draft.layers
-    adaptations = mix_sources(bare) if section.mixture else _join_sources(bare, earlier)
-    adapted = bare.with_layers(adaptations=adaptations)
-    if not (section.pad or section.recommendations):  # The recipe may be valid only once it has its fit.
-        return adapted
-    recipe = adapted.without_min_workers().resolve()
-    padding = {f"levels.{stage.level}.pad": True for stage in recipe.stages.values() if section.pad}
-    recommendations = _find_recommendations(draft, recipe) if section.recommendations else None
-    if recommendations and "replay.share" in recommendations.values:
-        adaptations |= _keep_replay(adapted, recipe)
-    return adapted.with_layers(adaptations=adaptations | padding, recommendations=recommendations)
+    section, earlier = draft.fit_section, draft.known.current if draft.is_named else draft.layers
+    bare = draft.with_layers(adaptations={}, recommendations=None)
+    adaptations = mix_sources(bare, facts) if section.mixture else _join_sources(bare, earlier, facts)
+    if facts.recommendations and "replay.share" in facts.recommendations.values:
+        adaptations |= _keep_replay(bare, facts)
+    if section.pad:
+        values = derive_values(bare.apply_anchors(bare.merged), facts.base_models)
+        levels = (one.get("level") for one in list_stages(values).values())
+        adaptations |= {f"levels.{one}.pad": True for one in levels if get_value(values, f"levels.{one}")}
+    return bare.with_layers(adaptations=adaptations, recommendations=facts.recommendations)
 
 
 def has_placeholder(recipe: Recipe) -> bool:
@@ -62,42 +52,21 @@ def has_placeholder(recipe: Recipe) -> bool:
     return recipe.sources.t2i == Sources.model_validate({"t2i": _PLACEHOLDER}).t2i
 
 
-def _find_recommendations(draft: Draft, recipe: Recipe) -> Recommendations | None:
-    """Return the settings that a recipe's base model recommends, or None if the recipe fine-tunes none.
-
-    The home's copy is used if it has one, so that an upgrade of a shipped model changes nothing. Only naming
-    the recipe reads the file of the user's own model again.
-    """
-    if _STAGE not in recipe.stages or not (model := recipe.model.pretrained):
-        return None
-    has_lora, current = bool(recipe.stages[_STAGE].lora), draft.known.current
-    earlier = current.recommendations if current and find_shipped(model) else None
-    for kept in (draft.layers.recommendations, earlier):
-        if kept and (kept.model, kept.has_lora) == (model, has_lora):
-            return kept
-    values, key = dict(read_finetune_settings(model, has_lora)), f"stages.{_STAGE}"
-    readings, steps = recipe.stages[_STAGE].readings, str(values.get(f"{key}.steps"))
-    # The model's steps suit a few images, so a large dataset may take more.
-    if readings and steps.isdecimal() and 0 < int(steps) <= (readings.max_steps or math.inf):
-        values[f"{key}.readings.min_steps"] = values.pop(f"{key}.steps")
-    return Recommendations(model=model, has_lora=has_lora, values=values)
-
-
-def _keep_replay(draft: Draft, recipe: Recipe) -> dict[str, Any]:
+def _keep_replay(draft: Draft, facts: Facts) -> dict[str, Any]:
     """Return the recipe's own `replay.share` if the user asks for replay by changing its other keys."""
-    earlier, new = (
-        [one for one in settings if not is_within(one.key, "replay")]
-        for settings in (draft.layers.settings, draft.given)
-    )
-    if recipe.replay is None or (earlier, new) == (draft.layers.settings, list(draft.given)):
-        return {}
-    plain = replace(draft.with_layers(settings=earlier), given=new).without_min_workers().resolve().replay
-    if plain is None or (plain.images, plain.prompts) == (recipe.replay.images, recipe.replay.prompts):
-        return {}
-    return {"replay.share": plain.share}
+    merged = draft.apply_anchors(draft.unfitted)
+    model = facts.base_models.get(get_value(merged.values, PRETRAINED))
+    plain = {
+        name: get_value(merged.below_user, f"replay.{name}", find_default({}, f"replay.{name}"))
+        for name in ("share", "images", "prompts")
+    }
+    plain["prompts"] = plain["prompts"] or (model.prompts if isinstance(model, ExportedModel) else None)
+    own = {name: get_value(merged.values, f"replay.{name}") for name in ("images", "prompts")}
+    is_changed = any(one is not None and not is_same_value(one, plain[name]) for name, one in own.items())
+    return {"replay.share": convert_unquoted(plain["share"])} if is_changed else {}
 
 
-def _join_sources(draft: Draft, earlier: Layers | None) -> dict[str, Any]:
+def _join_sources(draft: Draft, earlier: Layers | None, facts: Facts) -> dict[str, Any]:
     """Return the settings that train on the families of `fit.sources` whose sources are set."""
     values, stages = draft.unfitted.values, draft.written.get("stages")
     joining = dict(draft.fit_section.sources)
@@ -108,7 +77,7 @@ def _join_sources(draft: Draft, earlier: Layers | None) -> dict[str, Any]:
         for family, rule in joining.items()
         if rule and isinstance(get_value(values, f"sources.{family}"), dict)
     }
-    has_images = bool(rules) and _has_images(draft, earlier)
+    has_images = bool(rules) and _has_images(draft, earlier, facts)
     if not (
         rules := {family: rule for family, rule in rules.items() if rule.beside_images or not has_images}
     ):
@@ -136,7 +105,7 @@ def _join_sources(draft: Draft, earlier: Layers | None) -> dict[str, Any]:
     return settings
 
 
-def _has_images(draft: Draft, earlier: Layers | None) -> bool:
+def _has_images(draft: Draft, earlier: Layers | None, facts: Facts) -> bool:
     """Return whether the recipe has captioned images: the user's, or else those that its file names.
 
     Args:
@@ -146,8 +115,8 @@ def _has_images(draft: Draft, earlier: Layers | None) -> bool:
     if get_value(draft.unfitted.values, "sources.t2i") is None:
         return False
     was_provided = earlier is not None and "sources.t2i" in earlier.adaptations
-    provided = to_json(draft.stored.recipe) if draft.stored and was_provided else {}
-    for setting in (*draft.layers.settings, *draft.given):
+    provided = to_json(draft.before) if draft.before and was_provided else {}
+    for setting in draft.settings:
         for key, value in flatten(setting.value, setting.key):
             is_location = any(is_within(key, f"sources.t2i.{name}") for name in _LOCATION_KEYS)
             if is_location and not is_same_value(value, get_value(provided, key)):
@@ -156,4 +125,4 @@ def _has_images(draft: Draft, earlier: Layers | None) -> bool:
     # The file's relative path may have meant another working directory.
     if not draft.is_named and (was_provided or any(one.written == uri for one in draft.anchors)):
         return not was_provided
-    return not isinstance(uri, str) or storage.is_remote(uri) or os.path.isdir(os.path.expanduser(uri))
+    return not facts.lacks_images

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import sys
-from dataclasses import dataclass
+from dataclasses import replace
 from typing import Literal
 
 from nextscale.infra.errors import UserError
@@ -11,29 +11,10 @@ from nextscale.infra.hardware.gpu_presence import may_have_gpu
 from nextscale.infra.hardware.machines import count_cores, find_local_gpu_problems
 from nextscale.infra.hardware.precision import cpu_has_bf16
 from nextscale.jobs.common.recipe import Recipe
+from nextscale.pipelines.workspace.recipes.facts import Machines
 
 
-@dataclass(frozen=True)
-class Machines:
-    """The properties of the machines on which the rules of a fit depend."""
-
-    device: Literal["cpu", "cuda"] | None
-    """The device of the trainings, or None if it is unknown."""
-    gpus: int = 0
-    """The number of GPUs, including GPUs that an autoscaler can add. It is 0 if it is unknown."""
-    cores: int = 1
-    """The number of cores of the smallest machine."""
-    is_cluster: bool = False
-    has_remote_gpus: bool = False
-    """Whether a job gets the GPUs only if it asks for them with `device: cuda`."""
-    has_bf16: bool = False
-    lacks_raft: bool = False
-    """Whether a node of a job server cannot get RAFT's weights, which the recipe needs."""
-    problem: UserError | None = None
-    """The reason why a cluster's machines are unknown. A fit for unknown machines must not be stored."""
-
-
-def find_machines(recipe: Recipe, has_gpu: bool | None = None, gpus: int | None = None) -> Machines:
+def find_machines(recipe: Recipe, has_gpu: bool | None, gpus: int | None, raft_url: str) -> Machines:
     """Describe the machines that will run a recipe. An unreachable cluster raises no error.
 
     With `device: auto`, this machine counts as one without GPUs if its GPUs cannot train.
@@ -41,10 +22,21 @@ def find_machines(recipe: Recipe, has_gpu: bool | None = None, gpus: int | None 
     Args:
         has_gpu: whether imagined machines have a GPU. If it is given, no cluster is asked.
         gpus: the number of GPUs of the imagined machines. Default: this machine's, and at least one.
+        raft_url: the URL of weights that the machines must be able to get, or "".
     """
+    machines = _inspect_machines(recipe, has_gpu, gpus, raft_url)
+    if not raft_url or recipe.launcher != "in_process":
+        return machines
+    from nextscale.infra.files.torch_weights import can_get_weights
+
+    # With `RAY_ADDRESS`, this machine answers for the cluster, because the run loads the weights here first.
+    return replace(machines, lacks_raft=not can_get_weights(raft_url))
+
+
+def _inspect_machines(recipe: Recipe, has_gpu: bool | None, gpus: int | None, raft_url: str) -> Machines:
     if recipe.runs_on_cluster and has_gpu is None:
         try:
-            return _survey_cluster(recipe)
+            return _survey_cluster(recipe, raft_url)
         except UserError as error:
             return Machines(
                 None if recipe.device == "auto" else recipe.device, is_cluster=True, problem=error
@@ -61,18 +53,6 @@ def find_machines(recipe: Recipe, has_gpu: bool | None = None, gpus: int | None 
     return Machines(device, gpus, count_cores(), is_cluster, has_bf16=has_bf16)
 
 
-def lacks_raft(recipe: Recipe, machines: Machines) -> bool:
-    """Return whether a recipe's videos need RAFT's published weights, and its machines cannot get them.
-
-    With `RAY_ADDRESS`, this machine answers for the cluster, because the run loads the weights here first.
-    """
-    if recipe.launcher != "in_process":
-        return machines.lacks_raft
-    from nextscale.infra.files.torch_weights import can_get_weights
-
-    return bool(url := find_raft_url(recipe)) and not can_get_weights(url)
-
-
 def find_raft_url(recipe: Recipe) -> str:
     """Return the URL of RAFT's published weights if a recipe needs them, and otherwise ""."""
     flow = recipe.curation.video.flow
@@ -83,13 +63,11 @@ def find_raft_url(recipe: Recipe) -> str:
     return find_published_url(flow)
 
 
-def _survey_cluster(recipe: Recipe) -> Machines:
+def _survey_cluster(recipe: Recipe, raft_url: str) -> Machines:
     from nextscale.infra.launching.cluster_survey import survey_job_server, survey_ray_address
 
     submits_jobs = recipe.launcher == "ray_jobs"
-    cluster = (
-        survey_job_server(recipe.ray_address, find_raft_url(recipe)) if submits_jobs else survey_ray_address()
-    )
+    cluster = survey_job_server(recipe.ray_address, raft_url) if submits_jobs else survey_ray_address()
     if recipe.device == "auto" and not (cluster.cpus or cluster.gpus):
         what = "the cluster has no workers yet, so it is not known whether they will have GPUs"
         fix = "Set NEXTSCALE_MAX_CPUS and NEXTSCALE_MAX_GPUS on its nodes, or start its workers"

@@ -17,24 +17,18 @@ from nextscale.infra.families import (
     TEXT_ONLY,
     Family,
 )
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.merge import Values, get_value
 from nextscale.jobs.reinforce.settings import NAME as RL
-from nextscale.pipelines.workspace.recipes.anchoring import apply_anchors
+from nextscale.pipelines.workspace.recipes.facts import Facts
 from nextscale.pipelines.workspace.recipes.recipe_draft import Draft
 
 _TOKENIZER_WITHOUT_IMAGES = "builtin"
 """The shipped image tokenizer for a recipe that has only text, to which no codebook can be fitted."""
 
 
-def mix_sources(draft: Draft) -> dict[str, Any]:
-    """Return the settings that train on each family of `fit.mixture` that has data, by dotted key.
-
-    Raises:
-        UserError: a source lacks its `kind`, and its files are not recognised.
-    """
-    section = draft.fit_section
-    values, _ = apply_anchors(draft.unfitted.values, draft.anchors)
+def mix_sources(draft: Draft, facts: Facts) -> dict[str, Any]:
+    """Return the settings that train on each family of `fit.mixture` that has data, by dotted key."""
+    section, values = draft.fit_section, draft.unfitted.values
     given = [family for family in FAMILIES if get_value(values, f"sources.{family}") is not None]
     weights = {
         family: weight for family, weight in _find_weights(draft).items() if _has_data(family, given, values)
@@ -43,10 +37,11 @@ def mix_sources(draft: Draft) -> dict[str, Any]:
         return {}
     settings: dict[str, Any] = {}
     for family in given:
-        defaults = _complete_source(
+        defaults = _select_defaults(
             family, values["sources"][family], section.source_defaults.get(family, {})
         )
-        settings |= {f"sources.{family}.{key}": value for key, value in defaults.items()}
+        keys = facts.recognised_sources.get(family, defaults)
+        settings |= {f"sources.{family}.{key}": value for key, value in keys.items()}
     stages = draft.written.get("stages")
     for stage in stages if isinstance(stages, dict) else ():
         own = _limit_families(weights, section.stage_families.get(stage))
@@ -66,24 +61,6 @@ def mix_sources(draft: Draft) -> dict[str, Any]:
     return settings
 
 
-def describe_mixture(recipe: Recipe, had_reinforcement: bool) -> list[str]:
-    """Return lines with the token shares of the last stage, and with what a recipe without `t2i` omits."""
-    name, stage = list(recipe.stages.items())[-1]
-    total = sum(stage.mixture.values())
-    shares = ", ".join(f"{stage.mixture[one] / total:.0%} {one}" for one in stage.portions)
-    if stage.readings and stage.readings.rebalance and len(stage.portions) > 1:
-        shares += "; a family with little data gets less"
-    lines = [f"mixture: {shares}. To change a weight: --set stages.{name}.mixture.FAMILY=NUMBER"]
-    if texts := recipe.replay_texts:
-        lines.append(
-            f"mixture: there is no sources.text, so {texts.share:.0%} of the tokens are texts that the "
-            "language model writes itself. To change it: --set replay.texts.share=NUMBER"
-        )
-    if had_reinforcement and recipe.sources.t2i is None and recipe.reinforcement is None:
-        lines.append("fit: no GRPO, since its prompts are the captions of sources.t2i, which is not set")
-    return lines
-
-
 def _limit_families(weights: dict[Family, float], wanted: list[Family] | None) -> dict[Family, float]:
     """Return the weights of the wanted families, or else of the families with images, or else all weights."""
     if wanted is None:
@@ -96,12 +73,12 @@ def _limit_families(weights: dict[Family, float], wanted: list[Family] | None) -
 
 def _find_weights(draft: Draft) -> dict[Family, float]:
     """Return the weights of `fit.mixture` and the default weights, as the applied rules change them."""
-    section, fit = draft.fit_section, draft.layers.fit
+    section = draft.fit_section
     weights = dict(section.mixture)
     for family, weight in DEFAULT_WEIGHTS.items() if weights else ():
         weights.setdefault(family, weight)
     for name, rule in section.rules.items():
-        if rule.mixture and fit and name in fit.parts and name not in draft.left_out:
+        if rule.mixture and name in draft.parts and name not in draft.left_out:
             weights |= {family: weight for family, weight in rule.mixture.items() if family in weights}
     return weights
 
@@ -113,18 +90,11 @@ def _has_data(family: str, given: list[Family], values: Values) -> bool:
     return family in given or (is_derived and BASE_FAMILY in given)
 
 
-def _complete_source(family: str, source: Any, defaults: dict[str, Any]) -> dict[str, Any]:
-    """Return the keys that a source lacks: the defaults for its family's usual kind, or a recognised kind."""
-    has_uri = isinstance(source, dict) and isinstance(source.get("uri"), str)
-    if family not in SOURCE_SPECS or not has_uri or "target" in source:
-        return {}
-    if usual := SOURCE_SPECS[family].default_kind:
-        return defaults if source.get("kind", usual) == usual else {}
-    if "kind" in source:
-        return {}
-    from nextscale.jobs.ingest.sources.survey.proposal import propose
-
-    return {key: value for key, value in propose(source["uri"], family).settings.items() if key != "uri"}
+def _select_defaults(family: Family, source: Any, defaults: Values) -> Values:
+    """Return the default keys for a source if it has its family's usual kind, and otherwise none."""
+    usual = SOURCE_SPECS[family].default_kind if family in SOURCE_SPECS else None
+    is_plain = isinstance(get_value(source, "uri"), str) and "target" not in source
+    return defaults if usual and is_plain and source.get("kind", usual) == usual else {}
 
 
 def _switch_off_captions(values: Values) -> dict[str, Any]:

@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import math
 from collections import defaultdict
-from collections.abc import Callable
-from functools import partial
 
-from nextscale.assets.home.history.fit import Fit
-from nextscale.infra.errors import UserError
 from nextscale.infra.families import BASE_FAMILY
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.fit_section import READINGS
+from nextscale.jobs.common.recipe.merge import get_value, is_same_value
 from nextscale.jobs.common.recipe.stage_packs import have_equal_packs
 from nextscale.jobs.plan.estimate.settings import Records
 from nextscale.jobs.train.settings import Stage
@@ -21,72 +18,65 @@ _VIEWS, _MAX_PACKS = "tokens.views.count", "stages.{}.packing.max_packs"
 _MIN_VIEWS = 2
 
 
-def fill_in_readings(draft: Draft, fit: Fit, survey_images: Callable[[], Records]) -> Fit:
-    """Return a fit with the values that its rules leave to `$readings`. A value that is unknown is left out.
+def fill_in_readings(draft: Draft, recipe: Recipe | None, images: Records) -> Draft:
+    """Replace `$readings` in a draft's fit. A value that is unknown is left out.
 
-    The values follow the recipe with the rest of the fit and the user's settings.
+    Args:
+        recipe: the draft's recipe without these values, or None if that is invalid.
     """
-    places = _list_derived_keys(draft, fit)
-    if not places:
-        return fit
-    try:
-        recipe = draft.without_min_workers().with_layers(fit=fit).resolve()
-    except UserError:  # Resolving the finished draft reports the problem, if it remains.
-        return fit
-    counts = _count_read_packs(recipe).items()
-    values = {
-        _MAX_PACKS.format(name): one for name, one in counts if not recipe.stages[name].packing.max_packs
+    found = {_VIEWS: _count_views(recipe, images)} if recipe else {}
+    for name, count in _count_read_packs(recipe).items() if recipe else ():
+        if recipe and not recipe.stages[name].packing.max_packs:
+            found[_MAX_PACKS.format(name)] = count
+    parts = {
+        name: {
+            key: found[key] if one == READINGS else one
+            for key, one in part.items()
+            if one != READINGS or found.get(key)
+        }
+        for name, part in draft.parts.items()
     }
-    values[_VIEWS] = _count_views(recipe, survey_images())
-    parts = {name: dict(part) for name, part in fit.parts.items()}
-    for name, key in places:
-        if values.get(key):
-            parts[name][key] = values[key]
-    return fit.model_copy(update={"parts": parts})
+    return draft.with_parts(parts)
 
 
-def follow_longer_stages(draft: Draft, survey_images: Callable[[Recipe], Records]) -> Draft:
-    """Raise a stored fit's `$readings` values for the stages whose new `readings.max_steps` outgrows them.
+def may_be_outgrown(draft: Draft) -> bool:
+    """Return whether a draft keeps a fit whose values have followed the readings of an earlier command."""
+    return bool(draft.before and _list_derived_keys(draft)) and not draft.has_open(READINGS)
+
+
+def may_need_more_views(draft: Draft) -> bool:
+    """Return whether a command changes `readings.max_steps` in the first stage of a home with such a fit."""
+    if not (draft.before and draft.before.stages and may_be_outgrown(draft)):
+        return False
+    name, stage = next(iter(draft.before.stages.items()))
+    now = get_value(draft.merged.values, f"stages.{name}.readings.max_steps")
+    return not is_same_value(now, stage.readings and stage.readings.max_steps)
+
+
+def reopen_outgrown(draft: Draft, recipe: Recipe | None) -> Draft:
+    """Put `$readings` back for the stages whose new `readings.max_steps` outgrows their packs.
 
     Other stages keep their packs. The views change only with the first stage, since all stages read them.
     """
-    fit = draft.layers.fit
-    if not (fit and draft.stored):
-        return draft
-    derived = {key for _, key in _list_derived_keys(draft, fit)}
-    if not derived:
-        return draft
-    try:
-        recipe, before = draft.without_min_workers().resolve(), draft.stored.recipe.stages
-    except UserError:
-        return draft
+    before, stages = draft.before.stages if draft.before else {}, recipe.stages if recipe else {}
     longer = [
         name
-        for name, one in recipe.stages.items()
+        for name, one in stages.items()
         if name in before
         and _get_max_steps(one) > _get_max_steps(before[name])
         and _get_max_steps(one) * one.packs_per_step > (one.packing.max_packs or math.inf)
     ]
-    if not longer:
-        return draft
-    if longer[0] != next(iter(recipe.stages)):
-        derived &= set(map(_MAX_PACKS.format, longer))
-    rest = {
-        name: {key: one for key, one in part.items() if key not in derived}
-        for name, part in fit.parts.items()
-    }
-    new = fill_in_readings(draft, fit.model_copy(update={"parts": rest}), partial(survey_images, recipe))
-    parts = {
-        name: rest[name] | {key: one for key, one in part.items() if key in derived}
-        for name, part in new.parts.items()
-    }
-    return draft.with_fit(fit.model_copy(update={"parts": parts}))
+    keys, parts = [*map(_MAX_PACKS.format, longer)], dict(draft.parts)
+    for rule, key in _list_derived_keys(draft) if longer else ():
+        if key in keys or longer[0] == next(iter(stages)):
+            parts[rule] = parts[rule] | {key: READINGS}
+    return draft.with_parts(parts)
 
 
-def _list_derived_keys(draft: Draft, fit: Fit) -> list[tuple[str, str]]:
-    """Return the rule's name and the dotted key of each `$readings` in the rules that a fit applies."""
-    applied = ((name, rule) for name, rule in draft.fit_section.rules.items() if name in fit.parts)
-    return [(name, key) for name, rule in applied for key, one in rule.values.items() if one == READINGS]
+def _list_derived_keys(draft: Draft) -> list[tuple[str, str]]:
+    """Return the rule's name and the dotted key of each `$readings` in the rules that a fit has chosen."""
+    chosen = ((name, rule) for name, rule in draft.fit_section.rules.items() if name in draft.parts)
+    return [(name, key) for name, rule in chosen for key, one in rule.values.items() if one == READINGS]
 
 
 def _get_max_steps(stage: Stage) -> float:

@@ -13,6 +13,7 @@ from dataclasses import replace
 from nextscale.infra.errors import UserError
 from nextscale.jobs.common.recipe.merge import Setting, get_value
 from nextscale.pipelines.workspace.recipes.drafting import start_draft
+from nextscale.pipelines.workspace.recipes.previews import preview_recipe
 from nextscale.pipelines.workspace.recipes.recipe_draft import Draft
 
 
@@ -34,14 +35,10 @@ def find_optional_trainings(home: str) -> dict[str, str]:
 def _find_setting(draft: Draft, section: str) -> str | None:
     """Return the setting of a training's own number of steps, if the fit has switched its section off."""
     origin, key = draft.merged.origins.get(section), f"{section}.steps"
-    if not (origin and origin.layer.name == "fit" and draft.layers.fit):
+    if not (origin and origin.layer.name == "fit"):
         return None
     steps = get_value(draft.written, key)
-    for name, values in draft.layers.fit.parts.items():
+    for name, values in draft.parts.items():
         steps = steps if name in draft.left_out else values.get(key, steps)
     setting = f"{key}={steps}"
-    try:
-        replace(draft, given=[Setting.parse(setting)]).resolve()
-    except UserError:
-        return None
-    return setting
+    return setting if preview_recipe(replace(draft, given=[Setting.parse(setting)])) else None

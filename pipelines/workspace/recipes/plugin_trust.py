@@ -11,6 +11,7 @@ from nextscale.infra.plugins.trust import is_trusted, trust
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.merge import Origin, is_same_value, is_within, overlaps
 from nextscale.pipelines.workspace.recipes.recipe_draft import Draft
+from nextscale.pipelines.workspace.recipes.variants import runs_of
 
 
 def trust_named_plugins(draft: Draft, recipe: Recipe) -> None:
@@ -20,14 +21,12 @@ def trust_named_plugins(draft: Draft, recipe: Recipe) -> None:
         origins = [one for inner, one in draft.merged.origins.items() if is_within(inner, key)]
         return bool(origins) and all(_is_from_user(draft, one) for one in origins)
 
-    plugins, before = dict(plugins_in(recipe)), dict(plugins_in(draft.stored and draft.stored.recipe))
+    plugins, before = dict(plugins_in(recipe)), dict(plugins_in(draft.before))
     for key, plugin in plugins.items():
         was_trusted = key in before and before[key].target == plugin.target and is_trusted(before[key])
         if is_named(f"{key}.target") or (was_trusted and any(overlaps(one.key, key) for one in draft.given)):
             trust(plugin)
     if names := [name for name in recipe.variants if is_named(f"variants.{name}")]:
-        from nextscale.pipelines.workspace.recipes.variants import runs_of
-
         for run in (run for run in runs_of(recipe, draft.home) if run.variant in names):
             trust(
                 [
@@ -40,7 +39,7 @@ def trust_named_plugins(draft: Draft, recipe: Recipe) -> None:
 
 def _is_from_user(draft: Draft, origin: Origin) -> bool:
     """Return whether a value comes from the present command, or from a file of the user that it names."""
-    if origin.layer.is_new or not draft.is_own_file:
+    if origin.layer.is_new or draft.user_file != draft.layers.file.path:
         return origin.layer.is_new
     if origin.layer.name != "fit" or origin.setting is None:
         return origin.layer.name in ("file", "default", "derived")

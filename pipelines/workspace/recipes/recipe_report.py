@@ -11,15 +11,15 @@ from nextscale.assets.home.history.layers import Layers
 from nextscale.infra.config.settings import resolve_home
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
-from nextscale.jobs.common.recipe.merge import Setting
+from nextscale.jobs.common.recipe.merge import Setting, drop_replaced
 from nextscale.pipelines.workspace.home import Workspace, was_begun
 from nextscale.pipelines.workspace.recipes.drafting import (
-    finish_draft,
     list_shipped_files,
     read_recipe_file,
     start_draft,
 )
-from nextscale.pipelines.workspace.recipes.fit import apply_fit, describe_fit
+from nextscale.pipelines.workspace.recipes.fit import build_workspace, resolve_draft
+from nextscale.pipelines.workspace.recipes.fit_messages import describe_fit
 from nextscale.pipelines.workspace.recipes.recipe_draft import Draft
 from nextscale.pipelines.workspace.recipes.recipe_values import RecipeValue, format_short_recipe, list_values
 from nextscale.pipelines.workspace.recipes.setting_notes import describe_settings
@@ -58,12 +58,15 @@ def explain_recipe(
     if recipe is None and not was_begun(home):
         fix = "Name a recipe, such as: nextscale recipe --recipe photos"
         raise UserError("nothing has been run in this home yet", resolve_home(home), fix)
-    draft = apply_fit(start_draft(home, recipe, overrides, unset), asked)
-    workspace = finish_draft(draft)
-    notes = [*describe_fit(draft, workspace.recipe).splitlines(), *describe_settings(draft, workspace.recipe)]
-    notes += _describe_edition(draft) + [f"warning: {draft.fit_problem}"] * bool(draft.fit_problem)
-    settings = draft.layers.with_settings(draft.given).settings
-    return RecipeReport(workspace, list_values(draft, workspace.recipe, key), notes, settings)
+    resolution = resolve_draft(start_draft(home, recipe, overrides, unset, asked))
+    workspace, draft = build_workspace(resolution), resolution.draft
+    notes = [
+        *describe_fit(resolution).splitlines(),
+        *describe_settings(resolution),
+        *_describe_edition(draft),
+    ]
+    notes += [f"warning: {workspace.fit_problem}"] * bool(workspace.fit_problem)
+    return RecipeReport(workspace, list_values(resolution, key), notes, drop_replaced(draft.settings))
 
 
 def _describe_edition(draft: Draft) -> list[str]:

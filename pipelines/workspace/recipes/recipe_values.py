@@ -17,7 +17,6 @@ from nextscale.infra.config.section import TAGS, get_default
 from nextscale.infra.errors import UserError
 from nextscale.jobs.common.recipe import FORMAT, Recipe
 from nextscale.jobs.common.recipe.implied import fill_implied_defaults
-from nextscale.jobs.common.recipe.inherited import inherit
 from nextscale.jobs.common.recipe.merge import (
     LayerName,
     Origin,
@@ -27,9 +26,11 @@ from nextscale.jobs.common.recipe.merge import (
     is_within,
     overlaps,
 )
-from nextscale.pipelines.workspace.recipes.anchoring import apply_anchors
+from nextscale.pipelines.workspace.recipes.inherited import inherit
+from nextscale.pipelines.workspace.recipes.previews import preview_recipe
 from nextscale.pipelines.workspace.recipes.recipe_changes import has_dotted_entries, list_changes, to_json
 from nextscale.pipelines.workspace.recipes.recipe_draft import Draft
+from nextscale.pipelines.workspace.recipes.resolving import Resolution
 
 _MAX_ROUNDS = 5
 """The limit on rounds of spelling out defaults in a short recipe. Each can change derived values."""
@@ -49,23 +50,23 @@ class RecipeValue:
     """The source of the value, such as `photos.yaml:46`, `fit: rule workers` or `--set`."""
 
 
-def list_values(draft: Draft, recipe: Recipe, key: str | None = None) -> list[RecipeValue]:
+def list_values(resolution: Resolution, key: str | None = None) -> list[RecipeValue]:
     """Return the values that differ from the defaults or that the user or the fit has set.
 
     Args:
-        recipe: the recipe that the draft resolves to.
         key: a dotted key. If it is given, all values at that key are returned, also the defaults.
 
     Raises:
         UserError: the recipe has no such key.
     """
+    draft, recipe = resolution.draft, resolution.recipe
     if key is not None and is_within(key, "fit"):
         what = "the section `fit` is applied before a run, so only its values remain"
         raise UserError(what, "KEY", f"See its rules in {draft.locate('fit')}")
     if key is not None:
         require_key(recipe, key, "KEY")
-    values = apply_anchors(draft.merged.values, draft.anchors)[0]
-    inherited = inherit(values, draft.written, draft.home)
+    merged = draft.apply_anchors(draft.merged)
+    inherited = inherit(merged.values, merged, resolution.facts.base_models)
     implied, kept, found = fill_implied_defaults(inherited), dict(_list_kept_defaults(draft, recipe)), []
     for name, value, is_default in _walk("", recipe, None):
         if key is not None and not overlaps(name, key):
@@ -132,11 +133,9 @@ def format_short_recipe(recipe: Recipe, home: str) -> str:
         for key, value in changes.items():
             yaml_model._set(values, key, value)
         text = _as_yaml(values)
-        try:
-            again = Draft(home, Layers(file=RecipeFile(path="recipe.yaml", text=text))).resolve()
-        except UserError:
+        if not (again := preview_recipe(Draft(home, Layers(file=RecipeFile(path="recipe.yaml", text=text))))):
             break
-        if not (changes := list_changes(again, recipe)):
+        if not (changes := list_changes(again.recipe, recipe)):
             return text
     return _as_yaml(to_json(recipe))
 

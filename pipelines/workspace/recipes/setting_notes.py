@@ -6,35 +6,32 @@ from collections.abc import Iterator
 from dataclasses import replace
 
 from nextscale.assets.graph import job_assets
-from nextscale.infra.errors import UserError
 from nextscale.infra.families import FAMILY_SPECS
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.merge import Setting, flatten, is_within, overlaps
-from nextscale.pipelines.workspace.recipes.fit_finetune import adapt_to_sources_and_model
+from nextscale.pipelines.workspace.recipes.previews import preview_recipe
 from nextscale.pipelines.workspace.recipes.recipe_changes import list_changes, to_json
 from nextscale.pipelines.workspace.recipes.recipe_draft import Draft
+from nextscale.pipelines.workspace.recipes.resolving import Resolution
+from nextscale.pipelines.workspace.recipes.validation import LENGTHS
 
 _MAX_NAMED = 12
 """The number of derived keys that a note names. `nextscale recipe` lists them all."""
 
 _TOKENIZER_TRAINING = tuple(f"tokenizer.{key}" for key in ("preset", "pixel", "joint", "decoder", "losses"))
-_LENGTHS = ("steps", "tokens", "epochs")
 
 
-def describe_settings(draft: Draft, recipe: Recipe) -> list[str]:
-    """Return a line for each setting of the present command that changes other values, or that is hidden.
-
-    Args:
-        recipe: the recipe that the draft resolves to.
-    """
-    lines = []
+def describe_settings(resolution: Resolution) -> list[str]:
+    """Return a line for each setting of the present command that changes other values, or that is hidden."""
+    # The fit's message says if a setting has led to another recipe.
+    draft, recipe, lines = resolution.draft.with_layers(choice=None), resolution.recipe, []
     for number, setting in enumerate(draft.given):
         if later := next((one for one in draft.given[number + 1 :] if _replaces(one, setting)), None):
             if later.key != setting.key:
                 lines.append(f"warning: {setting.key} has no effect, because {later.key} is set after it")
             continue
-        without = _resolve_without(draft, setting)
-        changes = list_changes(without, recipe) if without else {}
+        without = preview_recipe(replace(draft, given=[one for one in draft.given if one.key != setting.key]))
+        changes = list_changes(without.recipe, recipe) if without else {}
         # The run prints the mixture that follows from the sources in a line of its own.
         is_announced = draft.fit_section.mixture and is_within(setting.key, "sources")
         if not is_announced and (derived := [key for key in changes if not overlaps(key, setting.key)]):
@@ -51,26 +48,15 @@ def describe_settings(draft: Draft, recipe: Recipe) -> list[str]:
 
 
 def _has_earlier_fit(draft: Draft) -> bool:
-    return bool(draft.layers.fit and draft.known.current and draft.known.current.fit == draft.layers.fit)
+    return bool(draft.fit and draft.known.current and draft.known.current.fit == draft.fit)
 
 
 def _replaces(later: Setting, earlier: Setting) -> bool:
     """Return whether a setting replaces an earlier one. A stage's lengths replace each other."""
     (stage, _, length), (other_stage, _, other) = later.key.rpartition("."), earlier.key.rpartition(".")
-    are_lengths = stage == other_stage and stage.startswith("stages.") and {length, other} <= set(_LENGTHS)
+    are_lengths = stage == other_stage and stage.startswith("stages.") and {length, other} <= set(LENGTHS)
     are_set = not any(one.value in (None, "0") for one in (later, earlier))
     return is_within(earlier.key, later.key) or (are_lengths and are_set)
-
-
-def _resolve_without(draft: Draft, setting: Setting) -> Recipe | None:
-    """Return the recipe that the command would give without one setting, or None if that is invalid."""
-    try:
-        others = replace(draft, given=[one for one in draft.given if one.key != setting.key])
-        if is_within(setting.key, "fit"):
-            others = others.with_layers(fit=draft.known.fits.get(others.fit_key))
-        return adapt_to_sources_and_model(others).resolve()
-    except UserError:
-        return None
 
 
 def _describe_hidden(key: str, recipe: Recipe) -> Iterator[str]:
@@ -80,7 +66,7 @@ def _describe_hidden(key: str, recipe: Recipe) -> Iterator[str]:
     stage, _, inner = name.partition(".")
     is_length = section == "stages" and inner in ("readings.mean", "readings.min_steps", "readings.max_steps")
     if is_length and recipe.stages[stage].has_explicit_length:
-        length = next(one for one in _LENGTHS if getattr(recipe.stages[stage], one))
+        length = next(one for one in LENGTHS if getattr(recipe.stages[stage], one))
         yield f"{key} does not decide the length, because stages.{stage}.{length} is set"
     if key == "seed" and recipe.seeds:
         yield "seed has no effect on the transformer's training, because seeds is set"

@@ -7,8 +7,7 @@ fingerprints are equal.
 
 from __future__ import annotations
 
-import json
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Iterator, Sequence
 from copy import deepcopy
 from dataclasses import dataclass
 from typing import Any
@@ -16,15 +15,21 @@ from typing import Any
 from pydantic import BaseModel, TypeAdapter
 
 from nextscale.assets.graph import job_assets
+from nextscale.assets.home.history.layers import RecipeFile
 from nextscale.assets.home.history.recipes import CURRENT, _unset_gpu_keys
 from nextscale.assets.partitions import SEPARATOR
 from nextscale.infra.config import yaml_model
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
+from nextscale.infra.notices import warn
 from nextscale.infra.plugins.settings import plugins_in
 from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.recipe.merge import SET, Layer, make_settings, merge
 from nextscale.jobs.common.recipe.variants_section import BASELINE
-from nextscale.pipelines.workspace.models.resolve import expand_start_names
+from nextscale.pipelines.workspace.recipes.added_stages import complete_added_stages
+from nextscale.pipelines.workspace.recipes.anchoring import anchor_paths, find_start_names
+from nextscale.pipelines.workspace.recipes.base_models import read_base_models
+from nextscale.pipelines.workspace.recipes.validation import derive_values, rename_starts, validate_model
 
 
 @dataclass(frozen=True)
@@ -57,22 +62,22 @@ def runs_of(recipe: Recipe, home: str) -> list[Run]:
     ]
 
 
-def with_checked_variants(
-    recipe: Recipe, path: str, home: str, anchored: Callable[[Recipe], Recipe]
-) -> Recipe:
+def with_checked_variants(recipe: Recipe, path: str, home: str, before: Recipe | None) -> Recipe:
     """Validate a recipe's variants, and return the recipe with their paths and plug-ins made absolute.
 
     Args:
         path: the file that the recipe was read from.
-        anchored: a function that makes the paths of a recipe absolute.
+        before: the home's stored recipe, or None for a new home.
 
     Raises:
         UserError: a variant is not valid, or has the same outputs as the baseline or another variant.
     """
+    if not recipe.variants:
+        return recipe
     seen, variants = {"the baseline": _collect_fingerprint_inputs(recipe)}, deepcopy(recipe.variants)
     for name, changes in variants.items():
         written = _variant(recipe, name, path, home)
-        variant = anchored(written)
+        variant = anchor_paths(written, home, before)
         outputs = _collect_fingerprint_inputs(variant)
         if same := next((other for other, theirs in seen.items() if theirs == outputs), None):
             fix = "Remove it, or change a setting that affects a result"
@@ -139,14 +144,15 @@ def apply_changes(recipe: Recipe, changes: dict[str, Any], path: str, home: str)
     Raises:
         UserError: the changed recipe is not valid.
     """
-    values = _values(recipe)
+    layer = Layer("user", make_settings(changes, SET), is_new=True)
+    merged = merge(_values(recipe), [layer], keeps_defaults=False)
+    values = derive_values(merged, read_base_models(merged, home))
+    for notice in complete_added_stages(values, merged):
+        warn(notice)
     # Plug-ins that appear in `written` are looked for next to the recipe file.
-    written = deepcopy(values) | {"variants": changes}
-    context = {"path": path, "home": home, "written": written, "overridden": set(changes)}
-    for key, value in changes.items():
-        yaml_model._set(values, key, deepcopy(value))
-    typed = {key: json.dumps(value, ensure_ascii=False) for key, value in changes.items()}
-    changed = yaml_model._validate(Recipe, path, None, expand_start_names(home, values), typed, context)
+    context = {"path": path, "written": [merged.written, [one.value for one in layer.settings]]}
+    values = rename_starts(values, find_start_names(home, values))
+    changed = validate_model(Recipe, values, merged, RecipeFile(path=path, text="{}"), context)
     job_assets(changed)
     return changed
 

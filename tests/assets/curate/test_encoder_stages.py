@@ -2,13 +2,14 @@
 
 import pytest
 from tests.releases.old_homes import remove_layers
+from tests.unfitted import begin, draft
 
 from nextscale.assets.checks import Published
 from nextscale.assets.graph import job_assets
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import Manifest
-from nextscale.jobs.common.recipe import read_recipe
-from nextscale.pipelines.workspace.recipes.drafting import SHIPPED, begin, draft
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
+from nextscale.pipelines.workspace.recipes.reading import read_recipe
 
 SIGLIP = "siglip/768x12/16/224/32000"
 BY_PICTURE = "curation.t2i.topics.by=picture"
@@ -19,7 +20,7 @@ def named(model, where="t2i.embedding"):
 
 
 def folder_recipe(*overrides):
-    recipe = read_recipe(str(SHIPPED / "folder.yaml"), list(overrides))
+    recipe = read_recipe(str(SHIPPED / "folder.yaml"), ["sources.subject=t2i", *overrides])
     return recipe, {asset.key: asset for asset in job_assets(recipe)}
 
 

@@ -9,10 +9,10 @@ import dagster as dg
 import pyarrow.parquet as pq
 import pytest
 from made_videos import moving
+from tests.unfitted import begin
 
 from nextscale.assets.planner.plan import materialize_stale
 from nextscale.jobs.common.media.videos import Frame, encode
-from nextscale.pipelines.workspace.recipes.drafting import begin
 
 pytestmark = pytest.mark.chaos
 

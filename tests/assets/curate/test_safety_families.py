@@ -14,13 +14,13 @@ from made_videos import moving
 from matplotlib.cbook import get_sample_data
 from PIL import Image
 from redness import redness
+from tests.unfitted import begin
 
 from nextscale.assets.planner.plan import materialize_stale
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.jobs.common.media.videos import Frame, encode
 from nextscale.jobs.curate.t2i.tar_offsets import documents_in
-from nextscale.pipelines.workspace.recipes.drafting import begin
 
 pytestmark = pytest.mark.integration
 

@@ -5,11 +5,11 @@ import hashlib
 import pytest
 from tests.jobs.ingest.sources.listed_files import lines, put
 from tests.pipelines.pages.test_pages import visit
+from tests.unfitted import begin
 
 import nextscale
 from nextscale.assets.graph import job_assets
 from nextscale.infra.families import SOURCE_SPECS
-from nextscale.pipelines.workspace.recipes.drafting import begin
 
 
 @pytest.fixture

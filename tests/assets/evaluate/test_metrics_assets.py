@@ -5,13 +5,14 @@ from pathlib import Path
 import pytest
 import yaml
 from tests.shipped_recipes import ALL_FAMILIES
+from tests.unfitted import begin, draft
 
 from nextscale.assets.execution.model_check import check_models_of
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.recipe import Recipe, read_recipe
+from nextscale.jobs.common.recipe import Recipe
 from nextscale.pipelines.project import load_recipe
-from nextscale.pipelines.workspace.recipes.drafting import begin, draft
+from nextscale.pipelines.workspace.recipes.reading import read_recipe
 
 TINY = str(Path(__file__).parents[2] / "pipelines/cli/tiny.yaml")
 OWN = "sources.t2i={uri: ./images}"

@@ -15,6 +15,7 @@ from PIL import Image
 from small_project import small_recipe
 from stage_outputs import folder_recipe
 from support import commit, iter_documents
+from tests.unfitted import begin
 
 from nextscale.assets.graph import job_assets
 from nextscale.assets.pack.data_cards import card_asset
@@ -29,7 +30,6 @@ from nextscale.jobs.pack.data_cards.card import make_card, read_card
 from nextscale.jobs.pack.data_cards.markdown import as_markdown
 from nextscale.pipelines.pages.app import create_app, open_site
 from nextscale.pipelines.workspace.models.data_cards import card_of
-from nextscale.pipelines.workspace.recipes.drafting import begin
 
 MINE = """\
 import io, random

@@ -2,9 +2,10 @@
 
 import shutil
 
+from tests.unfitted import draft
+
 from nextscale.infra.plugins.settings import Plugin
 from nextscale.infra.plugins.trust import is_trusted, trust
-from nextscale.pipelines.workspace.recipes.drafting import draft
 
 
 def test_a_copy_is_trusted_unless_it_brings_modules_that_a_library_would_import(tmp_path, monkeypatch):

@@ -24,9 +24,9 @@ from nextscale.jobs.benchmarks.decontamination.images import (
 from nextscale.jobs.benchmarks.decontamination.settings import Dataset, IndexSettings
 from nextscale.jobs.benchmarks.decontamination.texts import PromptIndex
 from nextscale.jobs.benchmarks.settings import Benchmark, LmmsEval
-from nextscale.jobs.common.recipe import read_recipe
 from nextscale.jobs.curate.pictures.looks import Looks
 from nextscale.jobs.curate.scores.builtin_settings import Overlap
+from nextscale.pipelines.workspace.recipes.reading import read_recipe
 
 LONG = "An old lighthouse stands on a cliff while three gulls circle above the grey sea below"
 PROMPTS = PromptIndex(["a photo of a dog", LONG, "Yes", "一只橘色的猫坐在窗台上看雨", "", "..."], 8)

@@ -7,10 +7,10 @@ from pydantic import ValidationError
 
 from nextscale.assets.graph import job_assets
 from nextscale.infra.outputs.document import Document, TextSegment
-from nextscale.jobs.common.recipe import read_recipe
 from nextscale.jobs.curate.redaction.apply import count_personal, redact, redact_documents
 from nextscale.jobs.curate.redaction.settings import PHONE_CORRECTION, REGIONS, Redaction
 from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
+from nextscale.pipelines.workspace.recipes.reading import read_recipe
 
 EMAILS = [
     "jane.doe+art@mail.example.co.uk",

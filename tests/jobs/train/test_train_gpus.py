@@ -13,7 +13,6 @@ from tests.shipped_recipes import ALL_FAMILIES
 
 from nextscale.assets.train.training import assets
 from nextscale.jobs.common.formats.token_readers import PackReader
-from nextscale.jobs.common.recipe import read_recipe
 from nextscale.jobs.common.runtime.prefetch import load_ahead
 from nextscale.jobs.common.training import precision
 from nextscale.jobs.common.training.launching.workers import place_workers
@@ -29,6 +28,7 @@ from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.pipelines.project import load_recipe
 from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
+from nextscale.pipelines.workspace.recipes.reading import read_recipe
 
 NAME = "pretrain_256"
 WORKERS = 8

@@ -16,9 +16,9 @@ from dataclasses import replace
 
 import numpy as np
 import torch
+import yaml
 from fake_gpu import CARDS, fake_gpu, move_to_gpu
 
-from nextscale.jobs.common.recipe import read_recipe
 from nextscale.model.meta_init import allocate, init_on_meta
 from nextscale.model.scales import square
 from nextscale.model.transformer.config import TransformerConfig
@@ -28,7 +28,7 @@ from nextscale.model.transformer.sequence.layout import ImagePart, TextPart, pac
 from nextscale.model.transformer.sequence.positions import rotations
 from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 
-FOR_A_GPU = read_recipe(str(SHIPPED / "photos.yaml")).fit.rules["transformer"].values
+FOR_A_GPU = yaml.safe_load((SHIPPED / "photos.yaml").read_text())["fit"]["rules"]["transformer"]["values"]
 LENGTH = FOR_A_GPU["stages.pretrain.packing.max_tokens"]
 CONFIG = replace(
     TransformerConfig.preset("tiny", text_vocabulary=256, codebook_size=512, codebook_width=16, end_id=0),

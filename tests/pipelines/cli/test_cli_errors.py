@@ -9,9 +9,10 @@ from subprocess import CompletedProcess
 
 import pytest
 from tests.platforms import needs_linux
+from tests.unfitted import begin
 
 from nextscale.pipelines.workspace.home import resume
-from nextscale.pipelines.workspace.recipes.drafting import SHIPPED, begin
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 
 Run = Callable[..., "CompletedProcess[str]"]
 

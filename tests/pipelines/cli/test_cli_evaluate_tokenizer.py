@@ -11,6 +11,7 @@ from subprocess import CompletedProcess
 
 import pytest
 from PIL import Image
+from tests.unfitted import begin
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.sample_data.scenes.sample import make_sample
@@ -18,7 +19,6 @@ from nextscale.jobs.tokenize.tokenizer.folder import schedules_of_size
 from nextscale.model.scales import square, table14, tokenflow
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.pipelines.cli.main import main
-from nextscale.pipelines.workspace.recipes.drafting import begin
 
 Run = Callable[..., "CompletedProcess[str]"]
 Say = Callable[..., tuple[int, str, str]]

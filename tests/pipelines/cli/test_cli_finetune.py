@@ -6,6 +6,7 @@ from collections import Counter
 import pyarrow.parquet as pq
 import pytest
 from PIL import Image, ImageDraw
+from tests.unfitted import begin
 
 from nextscale.jobs.common.fingerprints.places import find_weights
 from nextscale.jobs.common.models.exported import read_exported
@@ -13,7 +14,6 @@ from nextscale.pipelines.cli.export import export
 from nextscale.pipelines.cli.generate import generate
 from nextscale.pipelines.cli.run import run
 from nextscale.pipelines.cli.trace import trace
-from nextscale.pipelines.workspace.recipes.drafting import begin
 
 BUILTIN = find_weights("builtin/")
 OWN = read_exported(str(BUILTIN))

@@ -17,6 +17,7 @@ import pyarrow.parquet as pq
 import pytest
 import yaml
 from PIL import Image
+from tests.unfitted import draft
 
 from nextscale.assets.graph import families_read, job_assets
 from nextscale.assets.selection import select
@@ -25,7 +26,6 @@ from nextscale.infra.files import storage
 from nextscale.jobs.ingest.sources.discover import list_shards
 from nextscale.jobs.ingest.sources.settings import FolderSource, JsonlSource, PairsSource, Sources
 from nextscale.pipelines.cli.main import main
-from nextscale.pipelines.workspace.recipes.drafting import draft
 
 Image.new("RGB", (8, 6)).save(_buffer := io.BytesIO(), "JPEG")
 JPEG, URL, CAT = _buffer.getvalue(), "http://example.invalid/0.jpg", "a black cat"

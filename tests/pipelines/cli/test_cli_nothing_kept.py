@@ -7,13 +7,13 @@ import dagster as dg
 import numpy as np
 import pytest
 from PIL import Image
+from tests.unfitted import draft
 
 from nextscale.assets.execution.build import asset_key
 from nextscale.assets.planner.plan import materialize_stale
 from nextscale.infra.errors import UserError
 from nextscale.pipelines.cli.main import main
 from nextscale.pipelines.workspace.home import resume
-from nextscale.pipelines.workspace.recipes.drafting import draft
 
 
 @pytest.mark.chaos

@@ -11,6 +11,7 @@ import torch
 from PIL import Image
 from tests.published import DINOV2
 from tests.shipped_recipes import ALL_FAMILIES
+from tests.unfitted import draft
 
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
@@ -22,7 +23,6 @@ from nextscale.jobs.plan.estimate.settings import Records
 from nextscale.jobs.plan.estimate.sources import survey
 from nextscale.jobs.plan.estimate.work import Step, Work
 from nextscale.pipelines.cli.plan import PAPER_TOKENS, plan
-from nextscale.pipelines.workspace.recipes.drafting import draft
 from nextscale.pipelines.workspace.work_estimate import recipe_work
 
 STEP = Step("a", "train.run", (), None, (), False, False, False, 0)

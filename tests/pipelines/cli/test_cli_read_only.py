@@ -12,10 +12,10 @@ from tempfile import mkdtemp
 
 import pytest
 from PIL import Image
+from tests.unfitted import begin
 
 from nextscale.assets.execution.sources import report_drops
 from nextscale.pipelines.cli.main import main
-from nextscale.pipelines.workspace.recipes.drafting import begin
 
 SOMEBODY = 65534
 

@@ -24,8 +24,10 @@ def home(tmp_path):
 
 def test_each_value_is_printed_with_its_origin(home, in_process):
     lines = [" ".join(line.split()) for line in in_process("recipe").stdout.splitlines()]
-    line = int(next(one for one in lines if one.startswith("model.passes=16 # photos.yaml:")).split(":")[1])
-    assert "passes: 16" in (SHIPPED / "photos.yaml").read_text().splitlines()[line - 1]
+    line = int(
+        next(one for one in lines if one.startswith("model.passes=16 # unified-scratch.yaml:")).split(":")[1]
+    )
+    assert "passes: 16" in (SHIPPED / "unified-scratch.yaml").read_text().splitlines()[line - 1]
     assert {f"{STEPS}=77 # --set", "curation.t2i.main_subject.max_images=400 # fit: rule cpu"} <= set(lines)
     assert not any(one.startswith("stages.pretrain.zero_stage") for one in lines)
     assert (

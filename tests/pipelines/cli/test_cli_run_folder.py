@@ -10,12 +10,12 @@ import pytest
 from PIL import Image
 from tests.pipelines.cli.test_cli_inspect import CAT, LAYOUTS, parquet, write
 from tests.pipelines.cli.test_cli_inspect_collection import DATA, VIDEOS, below
+from tests.unfitted import begin
 
 from nextscale.infra.files import storage
 from nextscale.jobs.ingest.sources.places import roots
 from nextscale.pipelines.api.build import RunResult
 from nextscale.pipelines.workspace.home import resume
-from nextscale.pipelines.workspace.recipes.drafting import begin
 
 
 def photos(folders, count, side=80):
@@ -57,7 +57,7 @@ def words_after(text, marker):
 
 FOLDERS = {
     "photos": (FLAT, "photos", {"t2i"}),
-    "icons": (photos([""], 5, 32), "folder", {"t2i", "subject"}),
+    "icons": (photos([""], 5, 32), "folder", {"t2i"}),
     "subjects": (PETS, "unified", {"subject"}),
     "several": (SEVERAL, "unified", {"t2i", "edit", "subject", "video"}),
     "mixed": (below({"a": FLAT, "b": FLAT, "c": VIDEOS}), "unified", {"t2i", "video"}),
@@ -65,7 +65,7 @@ FOLDERS = {
     "edits": (DATA["edit"], "unified", {"edit"}),
     "dialogues": (DATA["understanding"], "unified", {"understanding"}),
     "texts": (DATA["text"], "unified", {"text"}),
-    "tars": (LAYOUTS["img2dataset"][1], "folder", {"t2i", "subject"}),
+    "tars": (LAYOUTS["img2dataset"][1], "folder", {"t2i"}),
 }
 
 

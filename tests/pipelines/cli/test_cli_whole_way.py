@@ -24,6 +24,7 @@ from fastapi.testclient import TestClient
 from PIL import Image
 from tests.jobs.benchmarks import official_files
 from tests.jobs.common.vlm.server import VlmServer
+from tests.unfitted import begin
 from tests.waiting import DEADLINE_SECONDS, child_process, wait_for_line
 
 from nextscale.infra.outputs.manifest import read_manifest
@@ -31,7 +32,6 @@ from nextscale.jobs.common.training.reporting.progress import shown_progress
 from nextscale.jobs.sample_data.scenes.sample import make_sample
 from nextscale.pipelines.cli.main import main
 from nextscale.pipelines.pages.app import create_app, open_site
-from nextscale.pipelines.workspace.recipes.drafting import begin
 
 RECIPE = str(Path(__file__).with_name("tiny.yaml"))
 RunIn = Callable[..., CompletedProcess[str]]

@@ -3,6 +3,7 @@
 import json
 
 import pytest
+from tests.unfitted import draft
 from typer.testing import CliRunner
 
 import nextscale
@@ -11,7 +12,6 @@ from nextscale.jobs.plan.estimate.sources import survey
 from nextscale.pipelines.cli import plan as planning
 from nextscale.pipelines.cli.main import app
 from nextscale.pipelines.workspace.models.resolve import find_model
-from nextscale.pipelines.workspace.recipes.drafting import draft
 
 
 @pytest.fixture(autouse=True)
@@ -46,7 +46,8 @@ def test_only_the_missing_folder_of_a_shipped_recipe_is_assumed(name, tmp_path):
 
 
 def test_subjects_among_the_expected_images_need_no_folder():
-    assert survey(draft("home", "folder", ["expected.t2i.count=5"]).recipe, "subject").count == 5
+    recipe = draft("home", "folder", ["expected.t2i.count=5", "sources.subject=t2i"]).recipe
+    assert survey(recipe, "subject").count == 5
 
 
 @pytest.mark.integration

@@ -5,10 +5,10 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 from tests.pipelines.pages.test_pages import visit
+from tests.unfitted import begin
 
 from nextscale.jobs.common.training.reporting.run_files import METRICS
 from nextscale.pipelines.pages.training.charts import MAX_POINTS
-from nextscale.pipelines.workspace.recipes.drafting import begin
 
 pytestmark = pytest.mark.integration
 

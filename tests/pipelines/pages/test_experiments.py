@@ -8,6 +8,7 @@ import shutil
 import pytest
 from tests.pipelines.cli.test_cli_training_life import COLOURS, SMALL, S, ring
 from tests.pipelines.pages.test_pages import addresses, visit
+from tests.unfitted import begin, draft
 
 import nextscale
 from nextscale.infra.errors import UserError
@@ -17,7 +18,6 @@ from nextscale.pipelines.cli.clean import clean
 from nextscale.pipelines.cli.models import models
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.models.resolve import find_stored, stored_models
-from nextscale.pipelines.workspace.recipes.drafting import begin, draft
 
 pytestmark = pytest.mark.usefixtures("ray_session")
 

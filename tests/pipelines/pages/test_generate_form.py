@@ -7,8 +7,7 @@ from tests.pipelines.browser import browser as browser
 from tests.pipelines.browser import sees, wait_on_page
 from tests.pipelines.pages.served import serve_pages as serve_pages
 from tests.pipelines.pages.test_pages import visit
-
-from nextscale.pipelines.workspace.recipes.drafting import begin
+from tests.unfitted import begin
 
 pytestmark = pytest.mark.integration
 

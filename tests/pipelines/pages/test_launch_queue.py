@@ -5,6 +5,7 @@ import sys
 from contextlib import closing, contextmanager
 
 import pytest
+from tests.unfitted import begin, draft
 from tests.waiting import wait_until
 
 from nextscale.infra.errors import UserError
@@ -14,7 +15,6 @@ from nextscale.pipelines.pages.training.launch_queue import MAX_REQUESTS
 from nextscale.pipelines.pages.training.queue_entry import Hyperparameters, QueueEntry
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.models.retrain import archive_recipe
-from nextscale.pipelines.workspace.recipes.drafting import begin, draft
 
 pytestmark = pytest.mark.integration
 

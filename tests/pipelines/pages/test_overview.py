@@ -12,6 +12,7 @@ from tests.pipelines.pages.test_pages import FILTERED, addresses, visit
 from tests.pipelines.pages.test_pages import built as built
 from tests.pipelines.pages.test_pages import visitor as visitor
 from tests.releases.old_homes import RELEASES, OldProject
+from tests.unfitted import begin
 
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.manifest import read_table, table_bytes
@@ -24,7 +25,6 @@ from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.models.current import make_current
 from nextscale.pipelines.workspace.models.ranking import read_losses
 from nextscale.pipelines.workspace.models.resolve import find_stored
-from nextscale.pipelines.workspace.recipes.drafting import begin
 
 
 def test_every_family_shows_records(visitor):

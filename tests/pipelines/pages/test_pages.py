@@ -21,6 +21,7 @@ import traced_home
 from fastapi.testclient import TestClient
 from PIL import Image
 from small_project import small_recipe
+from tests.unfitted import begin
 from tests.waiting import wait_until
 
 from nextscale.assets.home.forgotten import read_forgotten
@@ -32,7 +33,6 @@ from nextscale.pipelines.pages.data.catalogues import Search
 from nextscale.pipelines.pages.data.thresholds import limits_of
 from nextscale.pipelines.pages.site import Site
 from nextscale.pipelines.workspace.home import Workspace, resume
-from nextscale.pipelines.workspace.recipes.drafting import begin
 
 FILTERED = "/thresholds/t2i/filtered"
 

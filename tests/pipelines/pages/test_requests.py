@@ -15,6 +15,7 @@ from tests.pipelines.pages.test_sweeps import trained as trained
 from tests.pipelines.pages.test_trials import EVALUATED, list_outputs, read_state
 from tests.pipelines.pages.test_trials import home as home
 from tests.pipelines.pages.test_trials import launchpad as launchpad
+from tests.unfitted import begin
 
 import nextscale
 from nextscale.infra.errors import StoppedError, UserError
@@ -25,7 +26,6 @@ from nextscale.pipelines.pages.training.queue_entry import prepare_command
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.models.experiments import is_experiment
 from nextscale.pipelines.workspace.models.resolve import find_stored, stored_models
-from nextscale.pipelines.workspace.recipes.drafting import begin
 
 pytestmark = pytest.mark.usefixtures("ray_session")
 

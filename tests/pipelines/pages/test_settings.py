@@ -6,13 +6,13 @@ from dataclasses import replace
 
 import pytest
 from tests.pipelines.pages.test_pages import Visitor, addresses, visit
+from tests.unfitted import begin
 
 from bench.data.hearts_data import write_hearts
 from nextscale.pipelines.pages.settings.setting_fields import list_fields
 from nextscale.pipelines.pages.training.launch_form import check_entry, fields_of, read_sweep
 from nextscale.pipelines.pages.training.launch_queue import LaunchQueue
 from nextscale.pipelines.workspace.home import resume
-from nextscale.pipelines.workspace.recipes.drafting import begin
 
 pytestmark = pytest.mark.integration
 

@@ -16,6 +16,7 @@ from tests.pipelines.pages.served import serve_pages as serve_pages
 from tests.pipelines.pages.test_pages import visit
 from tests.pipelines.pages.test_sweeps import click as click
 from tests.pipelines.pages.test_sweeps import trained as trained
+from tests.unfitted import begin
 
 import nextscale
 from nextscale.assets.execution import build as steps
@@ -27,7 +28,6 @@ from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.models.experiments import is_experiment
 from nextscale.pipelines.workspace.models.labels import find_named_run
 from nextscale.pipelines.workspace.models.resolve import find_stored
-from nextscale.pipelines.workspace.recipes.drafting import begin
 
 pytestmark = pytest.mark.usefixtures("ray_session")
 

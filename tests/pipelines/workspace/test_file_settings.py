@@ -12,15 +12,23 @@ from nextscale.infra.config.yaml_model import _set
 from nextscale.infra.errors import UserError
 from nextscale.infra.notices import Notice
 from nextscale.infra.plugins.trust import is_trusted
-from nextscale.jobs.common.recipe.includes import SHIPPED, parse_recipe
-from nextscale.jobs.common.recipe.merge import flatten, get_value
+from nextscale.jobs.common.recipe.includes import SHIPPED, list_shipped_files, parse_recipe
+from nextscale.jobs.common.recipe.merge import get_value
 from nextscale.pipelines.project import project_from_environment
-from nextscale.pipelines.workspace.recipes.drafting import finish_draft, start_draft
-from nextscale.pipelines.workspace.recipes.fit import apply_fit, draft_with_fit
+from nextscale.pipelines.workspace.recipes.drafting import start_draft
+from nextscale.pipelines.workspace.recipes.fit import build_workspace, draft_with_fit, resolve_draft
 from nextscale.pipelines.workspace.recipes.recipe_changes import to_json
 from nextscale.pipelines.workspace.recipes.recipe_report import explain_recipe
 
-RECIPES = sorted(path.stem for path in SHIPPED.glob("*.yaml"))
+ALTERNATIVES = (
+    {"cpu", "cuda"},
+    {"adamw", "muon", "sharded_muon"},
+    {"all", "new"},
+    {"residual", "accumulated"},
+    {"Qwen/Qwen2.5-0.5B-Instruct", "Qwen/Qwen2.5-1.5B-Instruct", "HuggingFaceTB/SmolLM2-135M-Instruct"},
+    {"HuggingFaceTB/SmolVLM-256M-Instruct", "HuggingFaceTB/SmolVLM-500M-Instruct"},
+)
+NAMES = {name: group - {name} for group in ALTERNATIVES for name in group}
 SOURCE = "sources.t2i={kind: folder, uri: images}"
 OWN = "model: {pretrained: we/llama}\nstages: {sft: {readings: {max_steps: 77}}}\n"
 ALL_SECTIONS = f"{{nextflow: {list(parse_recipe((SHIPPED / 'nextflow.yaml').read_text(), 'nextflow'))}}}"
@@ -44,30 +52,39 @@ def write(folder, text):
     return "mine.yaml"
 
 
+def change(value, rng):
+    """Return another value of the same type, or None for a type whose values cannot be made up."""
+    if isinstance(value, bool):
+        return not value
+    if isinstance(value, int):
+        return 2 * value or 1
+    if isinstance(value, float):
+        return value / 2 or 0.25
+    return rng.choice(sorted(NAMES[value])) if isinstance(value, str) and value in NAMES else None
+
+
 def choose_changes(name, gpus, rng):
-    """Return new values for three whole numbers of a recipe, preferring those that its fit sets."""
+    """Return new values for three keys of a recipe, preferring those that its fit or its base model sets."""
     with machine(Command(None, (), gpu=gpus)):
-        draft = apply_fit(start_draft("home", name, [SOURCE]))
-    values, origins = dict(flatten(to_json(draft.resolve()))), draft.merged.origins
-    keys = [
-        key for key in origins if type(values.get(key)) is int and not key.startswith(("sources", "format"))
-    ]
-    fitted = [key for key in keys if origins[key].layer.name != "file"]
-    return {key: 2 * values[key] or 1 for key in [*rng.sample(fitted, min(2, len(fitted))), rng.choice(keys)]}
+        values = explain_recipe("home", name, [SOURCE]).values
+    new = {one.key: change(one.value, rng) for one in values if not one.key.startswith(("sources", "format"))}
+    keys = [key for key, value in new.items() if value is not None]
+    fitted = [one.key for one in values if one.key in keys and one.layer in ("fit", "base model")]
+    return {key: new[key] for key in [*rng.sample(fitted, min(2, len(fitted))), rng.choice(keys)]}
 
 
 @pytest.mark.integration
 @pytest.mark.parametrize("gpus", [0, 1, 8])
-@pytest.mark.parametrize("name", RECIPES)
+@pytest.mark.parametrize("name", list_shipped_files())
 def test_what_the_user_writes_runs_or_is_refused(folder, name, gpus):
     rng, accepted = random.Random(f"{name} {gpus}"), 0
-    for _ in range(4):
+    for _ in range(6):
         changes, written = choose_changes(name, gpus, rng), {"include": name}
         for key, value in changes.items():
             _set(written, key, value)
-        file = write(folder, yaml.safe_dump(written))
+        file, settings = write(folder, yaml.safe_dump(written)), [f"{k}={v}" for k, v in changes.items()]
         try:
-            from_settings = resolve(name, *(f"{key}={value}" for key, value in changes.items()), gpus=gpus)
+            from_settings = resolve(name, *settings, gpus=gpus)
         except UserError:
             with pytest.raises(UserError):
                 resolve(file, gpus=gpus)
@@ -138,7 +155,7 @@ def test_a_home_in_which_the_fit_has_won_keeps_its_value_and_says_so(folder):
     file = write(folder, f"include: {ALL_SECTIONS}\nstages: {{sft: {{readings: {{max_steps: 77}}}}}}")
     with machine(Command(None, ())):
         started = start_draft("home", file, [SOURCE])
-        before = finish_draft(apply_fit(replace(started, given=started.given[-1:])))
+        before = build_workspace(resolve_draft(replace(started, given=started.given[-1:])))
     before.keep_recipe()
     assert before.recipe.stages["sft"].readings.max_steps == 30
     with pytest.warns(Notice, match="keeps .*max_steps=30.*--set stages.sft.readings.max_steps=77"):

@@ -4,17 +4,18 @@ import pytest
 import torch
 from PIL import Image
 from tests.published import replace_local_folder
+from tests.unfitted import begin, draft
 
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.recipe import read_recipe
 from nextscale.jobs.tokenize.tokenizer.check import check_tokenizer
 from nextscale.model import hub
 from nextscale.pipelines.api.first_samples import split_samples_first
 from nextscale.pipelines.api.project import _keep_semantic_if_selected
 from nextscale.pipelines.workspace.home import Workspace
-from nextscale.pipelines.workspace.recipes.drafting import SHIPPED, begin, draft
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
+from nextscale.pipelines.workspace.recipes.reading import read_recipe
 
 SAMPLES = "evaluation/pretrain_256/fixed_prompts"
 
@@ -194,7 +195,7 @@ def test_samples_come_before_all_that_they_do_not_need(home, images, monkeypatch
 
     if is_offline:
         replace_local_folder(monkeypatch, unreachable)
-    workspace = draft_with_fit(home, "folder", [images((400, 300))])
+    workspace = draft_with_fit(home, "folder", [images((400, 300)), "sources.subject=t2i"])
     assert (workspace.recipe.curation.subject.encoder is None) == is_offline
     parts = [part.split(",") for part in split_samples_first(job_assets(workspace.recipe), SAMPLES)]
     assert sorted(key for part in parts for key in part) == sorted(keys(workspace))

@@ -4,12 +4,12 @@ import shlex
 
 import pytest
 from tests.releases.old_homes import remove_layers
+from tests.unfitted import begin
 
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
 from nextscale.pipelines.api.announcements import describe_unused_sources
 from nextscale.pipelines.datasets.export import export
-from nextscale.pipelines.workspace.recipes.drafting import begin
 from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 from nextscale.pipelines.workspace.recipes.fit_finetune import has_placeholder
 from nextscale.pipelines.workspace.recipes.variants import differences

@@ -10,6 +10,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from tests.assets.ingest.test_sources_travel import build_section
+from tests.unfitted import begin, draft
 
 from nextscale.assets.home.locate import current_drops
 from nextscale.infra.config.yaml_model import load_yaml_model
@@ -32,7 +33,7 @@ from nextscale.jobs.ingest.sources.settings import (
     Sources,
 )
 from nextscale.pipelines.workspace.home import Workspace, resume
-from nextscale.pipelines.workspace.recipes.drafting import SHIPPED, begin, draft
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 
 KINDS = {
     "t2i": get_args(OneT2I),

@@ -383,7 +383,9 @@ def test_an_upgrade_of_a_shipped_recipe_changes_only_new_homes(tmp_path, monkeyp
     run("demo")
     newer = shutil.copytree(SHIPPED, tmp_path / "newer")
     text = (newer / "photos.yaml").read_text()
-    (newer / "photos.yaml").write_text(text.replace("passes: 16", "passes: 4").replace(": 4000", ": 2000"))
+    (newer / "photos.yaml").write_text(text.replace(": 4000", ": 2000"))
+    included = newer / "unified-scratch.yaml"
+    included.write_text(included.read_text().replace("passes: 16", "passes: 4"))
     monkeypatch.setattr(includes, "SHIPPED", newer)
     assert run("photos", IMAGES) == run(None, asked="auto") == before
     assert list_changes(before, read("photos", IMAGES, home="new").recipe) == {
@@ -397,7 +399,7 @@ def test_an_edit_of_the_users_own_file_applies_also_to_its_fit(tmp_path):
     shutil.copy(SHIPPED / "photos.yaml", "mine.yaml")
     before, file = run("mine.yaml", IMAGES), tmp_path / "mine.yaml"
     assert run("mine.yaml", IMAGES, has_gpu=True) == before
-    file.write_text(file.read_text().replace("passes: 16", "passes: 4").replace(": 4000", ": 2000"))
+    file.write_text(file.read_text().replace("model: {", "model: {passes: 4, ").replace(": 4000", ": 2000"))
     assert list_changes(before, run("mine.yaml", IMAGES)) == {
         "model.passes": 4,
         MAX_STEPS: 2000,

@@ -15,10 +15,10 @@ from tests.unified_inputs import write_unified_inputs
 import nextscale
 from nextscale.infra.errors import UserError
 from nextscale.infra.notices import Notice
-from nextscale.jobs.common.recipe import read_recipe
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.recipes.drafting import SHIPPED, list_shipped_files, shipped_recipes
 from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
+from nextscale.pipelines.workspace.recipes.reading import read_recipe
 
 ROOT = Path(__file__).parents[3]
 LAST_STAGES = {"photos": "pretrain", "finetune": "finetune", "folder": "pretrain_256", "demo": "sft"}

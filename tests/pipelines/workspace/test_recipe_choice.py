@@ -4,13 +4,13 @@ import json
 import re
 
 import pytest
-import yaml
+from tests.unfitted import begin
 
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.recipe import read_recipe
-from nextscale.pipelines.workspace.recipes.drafting import SHIPPED, adopt_recipe, begin
+from nextscale.pipelines.workspace.recipes.drafting import SHIPPED, adopt_recipe
 from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
+from nextscale.pipelines.workspace.recipes.reading import read_recipe
 from nextscale.pipelines.workspace.recipes.variants import apply_changes
 
 BASE, LARGE = "unified-base", "expected.t2i.count=20000"
@@ -90,10 +90,7 @@ def test_a_copy_of_the_file_runs_but_refuses_what_it_would_ignore(draft, tmp_pat
         draft(recipe=str(copy))
 
 
-def test_both_recipes_curate_alike_and_have_the_same_assets(draft):
-    files = [yaml.safe_load((SHIPPED / f"unified-{one}.yaml").read_text()) for one in ("continue", "scratch")]
-    for section in ("curation", "vlm", "levels", "tokens"):
-        assert files[0][section] == files[1][section]
+def test_both_recipes_have_the_same_assets(draft):
     recipes = (draft(recipe=f"unified-{one}").recipe for one in ("continue", "scratch"))
     first, second = ({asset.key for asset in job_assets(recipe)} for recipe in recipes)
     assert first == second

@@ -2,9 +2,9 @@
 
 import pytest
 from tests.pipelines.cli.conftest import in_process as in_process
+from tests.unfitted import begin
 
 from nextscale.pipelines.workspace.home import resume
-from nextscale.pipelines.workspace.recipes.drafting import begin
 
 pytestmark = pytest.mark.usefixtures("ray_session")
 

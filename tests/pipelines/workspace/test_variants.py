@@ -7,6 +7,7 @@ from pathlib import Path
 
 import pytest
 from scipy.stats import ttest_rel
+from tests.unfitted import begin, draft
 
 import nextscale
 from nextscale import UserError
@@ -17,7 +18,6 @@ from nextscale.pipelines.cli.run import run as run_command
 from nextscale.pipelines.cli.status import status
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.models.compared_metrics import Metric, SeedValues
-from nextscale.pipelines.workspace.recipes.drafting import begin, draft
 from nextscale.pipelines.workspace.recipes.variants import differences, own_assets, runs_of
 
 TINY = (Path(__file__).parents[1] / "cli/tiny.yaml").read_text()

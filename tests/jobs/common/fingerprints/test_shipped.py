@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 import torch
 from support import commit
+from tests.unfitted import draft
 
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
@@ -26,7 +27,6 @@ from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.pipelines.cli.models import models
 from nextscale.pipelines.workspace.models import resolve
 from nextscale.pipelines.workspace.models.resolve import find_model, other_shipped
-from nextscale.pipelines.workspace.recipes.drafting import draft
 
 BUILTIN = find_weights("builtin/")
 

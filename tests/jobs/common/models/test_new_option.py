@@ -14,8 +14,8 @@ from nextscale.jobs.common.fingerprints.places import as_compared
 from nextscale.jobs.common.models.configuration import reconfigure_transformer
 from nextscale.jobs.common.models.load import load_text, load_tokenizer, load_transformer, transformer_config
 from nextscale.jobs.common.models.settings import Model
-from nextscale.jobs.common.recipe import read_recipe
 from nextscale.model.transformer import config
+from nextscale.pipelines.workspace.recipes.reading import read_recipe
 
 RECIPE = str(Path(__file__).parents[4] / "pipelines/recipes/demo.yaml")
 
@@ -35,7 +35,7 @@ nextscale.model.transformer.__path__.insert(0, str(folder))
 
 from nextscale.jobs.common.fingerprints.places import as_compared
 from nextscale.jobs.common.models.configuration import apply_options
-from nextscale.jobs.common.recipe import read_recipe
+from nextscale.pipelines.workspace.recipes.reading import read_recipe
 from nextscale.jobs.common.recipe.schema import recipe_schema
 from nextscale.model.transformer.config import TransformerConfig
 

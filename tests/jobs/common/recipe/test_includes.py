@@ -4,11 +4,13 @@ import json
 import shutil
 
 import pytest
+from tests.unfitted import begin
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.recipe import includes, read_recipe
+from nextscale.jobs.common.recipe import includes
 from nextscale.jobs.common.recipe.includes import parse_recipe
-from nextscale.pipelines.workspace.recipes.drafting import begin, start_draft
+from nextscale.pipelines.workspace.recipes.drafting import start_draft
+from nextscale.pipelines.workspace.recipes.reading import read_recipe
 
 OWN = """format: 3
 name: mine
@@ -74,7 +76,7 @@ def test_an_upgrade_of_the_included_recipe_changes_only_new_homes(tmp_path, monk
     path = write(tmp_path, OWN + "stages: {pretrain: {mixture: {understanding: 0}}}")
     first = begin(str(tmp_path / "home"), path).recipe
     assert json.loads((tmp_path / "home/recipes/layers.json").read_text())["format"] == 3
-    upgraded = shutil.copytree(includes.SHIPPED, tmp_path / "recipes") / "photos.yaml"
+    upgraded = shutil.copytree(includes.SHIPPED, tmp_path / "recipes") / "unified-scratch.yaml"
     upgraded.write_text(upgraded.read_text().replace("min_side: 64", "min_side: 70"))
     monkeypatch.setattr(includes, "SHIPPED", upgraded.parent)
     assert begin(str(tmp_path / "home"), path).recipe == first

@@ -4,6 +4,7 @@ import json
 import shutil
 
 import pytest
+from tests.unfitted import begin, draft
 
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
@@ -12,7 +13,6 @@ from nextscale.jobs.common.models.exported import read_exported
 from nextscale.pipelines.cli.plan import plan
 from nextscale.pipelines.cli.run import run
 from nextscale.pipelines.workspace.home import resume
-from nextscale.pipelines.workspace.recipes.drafting import begin, draft
 
 BUILTIN = find_weights("builtin/")
 OWN = read_exported(str(BUILTIN))

@@ -3,8 +3,8 @@
 import pytest
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.recipe import read_recipe
 from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
+from nextscale.pipelines.workspace.recipes.reading import read_recipe
 
 PHOTOS = str(SHIPPED / "photos.yaml")
 

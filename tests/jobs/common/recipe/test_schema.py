@@ -8,7 +8,7 @@ from jsonschema import Draft202012Validator
 
 from nextscale.infra.config import safe_yaml
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.recipe import read_recipe
+from nextscale.pipelines.workspace.recipes.reading import read_recipe
 
 RECIPES = Path(__file__).parents[4] / "pipelines/recipes"
 SCHEMA = json.loads((RECIPES / "recipe.schema.json").read_text())
@@ -35,6 +35,12 @@ def test_the_schema_accepts_a_shipped_recipe(file):
     if file.parent.name in ("recipes", "shipped-models", "studies"):
         schema = text.splitlines()[0].removeprefix("# yaml-language-server: $schema=")
         assert (file.parent / schema).resolve() == (RECIPES / "recipe.schema.json").resolve()
+
+
+def test_the_schema_accepts_a_file_that_only_changes_an_included_recipe():
+    validator = Draft202012Validator(SCHEMA)
+    assert validator.is_valid(as_in_an_editor("include: nextflow\nstages: {sft: {steps: 2000}}"))
+    assert not validator.is_valid(as_in_an_editor("include: nextflow\nstages: {sft: {step: 2000}}"))
 
 
 @pytest.mark.parametrize(

@@ -7,15 +7,16 @@ from pathlib import Path
 import pytest
 from tests.published import SD_VAE
 from tests.shipped_recipes import UNIFIED, list_required_settings
+from tests.unfitted import draft
 
-from nextscale.jobs.common.recipe import read_recipe
 from nextscale.jobs.common.recipe.includes import list_shipped_files
 from nextscale.jobs.plan.estimate.network_sizes import tokenizer_shapes
 from nextscale.model.scales import level_schedules
 from nextscale.model.text import load_text_tokenizer
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.pipelines.cli.run import FROM_SCRATCH
-from nextscale.pipelines.workspace.recipes.drafting import draft, shipped_recipes
+from nextscale.pipelines.workspace.recipes.drafting import shipped_recipes
+from nextscale.pipelines.workspace.recipes.reading import read_recipe
 
 RECIPES = list(shipped_recipes())
 WITH_AUTOENCODER = ("photos", "nextflow", *UNIFIED)

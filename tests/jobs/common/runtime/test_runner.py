@@ -33,7 +33,6 @@ from nextscale.jobs.benchmarks.scorers import _ask_detector
 from nextscale.jobs.common.encoders.encoder import load_encoder
 from nextscale.jobs.common.encoders.memory import _vision_bytes
 from nextscale.jobs.common.encoders.transformers_encoder import PublishedEncoder
-from nextscale.jobs.common.recipe import read_recipe
 from nextscale.jobs.common.runtime import units
 from nextscale.jobs.common.runtime.batch_runner import ON_CPU, Network, Runner
 from nextscale.jobs.common.runtime.decoding import LazyImage
@@ -64,6 +63,7 @@ from nextscale.model.scales import table14
 from nextscale.model.text import load_text_tokenizer
 from nextscale.model.tokenizer import Correction, ImageTokenizer, TokenizerConfig, quantizer
 from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
+from nextscale.pipelines.workspace.recipes.reading import read_recipe
 
 IMAGES = [photo(seed, 48, 40) for seed in range(4)]
 MOUSE = Prompt("a mouse", Truth(tag="", include=(Clause(kind="mouse"),)))

@@ -17,7 +17,6 @@ from PIL import Image, ImageChops, ImageDraw, ImageEnhance, ImageFilter, ImageOp
 
 from nextscale.assets.graph import job_assets
 from nextscale.jobs.common.media.encoding import encode_image
-from nextscale.jobs.common.recipe import read_recipe
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.edit.match import decide
 from nextscale.jobs.curate.edit.measured import MEASURED, measured_verdict
@@ -31,6 +30,7 @@ from nextscale.jobs.ingest.sources.settings import PairsSource
 from nextscale.jobs.ingest.sources.shards import Shard
 from nextscale.jobs.sample_data.scenes.edits import sample_edit
 from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
+from nextscale.pipelines.workspace.recipes.reading import read_recipe
 
 Change = Callable[[Image.Image], Image.Image]
 

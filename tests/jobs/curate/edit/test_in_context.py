@@ -21,13 +21,13 @@ from nextscale.infra.outputs.manifest import Output
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.formats.curated_tars import tar_bytes
 from nextscale.jobs.common.models.settings import Model
-from nextscale.jobs.common.recipe import read_recipe
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.documents import drawing_document
 from nextscale.jobs.curate.edit import in_context
 from nextscale.jobs.evaluate import in_context as evaluation
 from nextscale.jobs.evaluate.settings import InContextSettings, Sampling
 from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
+from nextscale.pipelines.workspace.recipes.reading import read_recipe
 
 pytestmark = pytest.mark.usefixtures("ray_session")
 

@@ -9,10 +9,10 @@ from made_videos import make_video, moving
 from PIL import Image
 from support import iter_documents
 
-from nextscale.jobs.common.recipe import read_recipe
 from nextscale.jobs.curate.video.clips import box_of, cropped, open_video, split
 from nextscale.jobs.ingest.sources import VideoRecord
 from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
+from nextscale.pipelines.workspace.recipes.reading import read_recipe
 
 FRAMES = moving(10)
 """96 x 64 pixels."""

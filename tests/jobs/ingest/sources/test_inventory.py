@@ -12,6 +12,7 @@ import pyarrow.parquet as pq
 import pytest
 from fastapi.testclient import TestClient
 from tests.platforms import needs_linux
+from tests.unfitted import begin, draft
 
 from nextscale.assets.execution.sources import report_drops
 from nextscale.assets.home.locate import latest
@@ -19,7 +20,6 @@ from nextscale.infra.outputs.formats import NewerFormatError
 from nextscale.jobs.ingest.sources.discover import discover, inventory_of, raw_outputs
 from nextscale.pipelines.cli.status import status
 from nextscale.pipelines.pages.app import create_app, open_site
-from nextscale.pipelines.workspace.recipes.drafting import begin, draft
 
 
 def write(folder, *names, content="x"):

@@ -8,8 +8,8 @@ from tests.jobs.ingest.sources.split_layouts import fates, image, parquet, read_
 from tests.jobs.ingest.sources.test_splits import PHOTOS, TEXTS, images, summary_of
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.recipe import read_recipe
 from nextscale.jobs.ingest.sources.classes import describe_class, find_classes
+from nextscale.pipelines.workspace.recipes.reading import read_recipe
 
 NAMES = ("cats/1.png", "cats/old/2.png", "dogs/1.png", "dogs/2.jpg")
 

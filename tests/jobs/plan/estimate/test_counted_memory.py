@@ -17,7 +17,6 @@ import torch.distributed as dist
 from tests.model.tokenizer import var_reference
 from tests.platforms import require_cuda_build
 
-from nextscale.jobs.common.recipe import read_recipe
 from nextscale.jobs.common.recipe.includes import list_shipped_files
 from nextscale.jobs.common.training.optimizers.deepspeed_setup import import_deepspeed
 from nextscale.jobs.common.training.optimizers.engine import start_engine
@@ -47,6 +46,7 @@ from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.network.bucketed_attention import BucketedAttention
 from nextscale.model.transformer.sequence.layout import ImagePart, TextPart, pack
 from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
+from nextscale.pipelines.workspace.recipes.reading import read_recipe
 
 (SCHEDULE,) = Level(schedule=[1, 2, 4], cell=16).schedules()
 SIZES = {"text_vocabulary": 128, "codebook_size": 64, "codebook_width": 8, "end_id": 0}

@@ -6,11 +6,11 @@ import shutil
 import numpy as np
 import pytest
 from PIL import Image
+from tests.unfitted import draft
 
 from nextscale.jobs.common.media.videos import Frame, encode
 from nextscale.jobs.plan.estimate import keep_rates
 from nextscale.jobs.plan.estimate.rates import read_rates
-from nextscale.pipelines.workspace.recipes.drafting import draft
 from nextscale.pipelines.workspace.work_estimate import recipe_work
 
 pytestmark = pytest.mark.integration

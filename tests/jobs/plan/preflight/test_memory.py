@@ -8,6 +8,7 @@ from unittest.mock import Mock
 
 import pytest
 import torch
+from tests.unfitted import draft
 
 from nextscale.assets.execution.at_launch import form, with_given
 from nextscale.assets.execution.build import spec_of
@@ -31,7 +32,6 @@ from nextscale.jobs.plan.preflight.memory import hardware_of
 from nextscale.pipelines.api.build import run_request
 from nextscale.pipelines.cli.plan import plan
 from nextscale.pipelines.workspace.home import resume
-from nextscale.pipelines.workspace.recipes.drafting import draft
 from nextscale.pipelines.workspace.run_request import RunRequest
 
 LOCAL = "launcher=in_process"

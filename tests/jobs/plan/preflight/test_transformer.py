@@ -6,6 +6,7 @@ import shutil
 import pytest
 import torch
 from safetensors.torch import load_file, save_file
+from tests.unfitted import begin, draft
 from transformers import LlamaConfig, LlamaForCausalLM, PreTrainedTokenizerFast
 
 from nextscale.infra.errors import UserError
@@ -18,12 +19,11 @@ from nextscale.jobs.common.models.load import (
     transformer_config,
 )
 from nextscale.jobs.common.models.settings import Model
-from nextscale.jobs.common.recipe import read_recipe
 from nextscale.jobs.plan.preflight.transformer import check_transformer
 from nextscale.model.text import BUILTIN_FILE, END_TOKEN
 from nextscale.model.tokenizer import TokenizerConfig
 from nextscale.pipelines.workspace.home import resume
-from nextscale.pipelines.workspace.recipes.drafting import begin, draft
+from nextscale.pipelines.workspace.recipes.reading import read_recipe
 
 RECIPE = """
 name: mine

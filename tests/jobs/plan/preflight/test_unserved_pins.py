@@ -3,12 +3,11 @@
 import json
 
 import pytest
+from tests.unfitted import draft
 
 from nextscale.jobs.common.fingerprints.pins import find_pin, pin
 from nextscale.jobs.common.fingerprints.places import find_weights
 from nextscale.jobs.common.models.settings import Model
-from nextscale.jobs.common.recipe import read_recipe
-from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 
 MODEL = Model(pretrained="we/model")
 OUTPUT = "checkpoints/first/0123456789abcdef"
@@ -49,6 +48,6 @@ def test_a_recipe_inherits_from_a_model_whose_pin_will_be_replaced(hub, tmp_path
     hub.push("we/model", find_weights("builtin/"))
     unserved = hub.name_unserved_commit("we/model")
     write(tmp_path / "recipes/models/we%2Fmodel", unserved)
-    recipe = read_recipe(str(SHIPPED / "finetune.yaml"), ["model.pretrained=we/model"], home=str(tmp_path))
+    recipe = draft(str(tmp_path), "finetune", ["model.pretrained=we/model"]).recipe
     assert recipe.tokenizer.pretrained == "we/model"
     assert find_pin(str(tmp_path), "we/model") == unserved
