@@ -204,7 +204,7 @@ def plan(
     _print_serial_work(rows, cluster.runs if any(work.jobs > 2 for work in works) else 1)
     _print_basis(rows, cluster, rates, tflops is None)
     lengths = [f"{key}: {line}" for key, one in readings.items() for line in one.lines]
-    lengths += [f"{key}: {count:,} steps" for key, count in steps.items() if key not in readings]
+    lengths += [f"{key}: {n:,} step{'s' * (n != 1)}" for key, n in steps.items() if key not in readings]
     for line in (*notes, *workspace.fit_note.splitlines(), *workspace.notes, *lengths):
         print(line)
     _print_comparison(rows, works, built, cluster)

@@ -45,7 +45,10 @@ KeepRates = dict[str, float]
 _DECODING_SECONDS = 0.3
 """The core-seconds for which a family's sample is sized, at the shipped rate of the job that measures it."""
 
-_MIN_DECODED, _MAX_READ, _MAX_READ_MEGABYTES = 4, 256, 128
+_SECONDS_PER_MEGAPIXEL = 0.005
+"""The least cost of decoding. The shipped rate goes by bytes, and underrates large, plain photos."""
+
+_MIN_DECODED, _MAX_READ, _MAX_READ_MEGABYTES = 3, 256, 128
 """The fewest records that are decoded, and the most records and megabytes that are read without decoding."""
 
 _SCORE_IMAGES = "curate.t2i.score"
@@ -150,6 +153,7 @@ def _score_sample(found: Survey, measures: Measures[Any], job: str) -> tuple[pa.
     """Measure a sample at the cost of `job`. Return the rows of the readable records, and their fraction."""
     size = found.records
     seconds = read_rates().of(job).count_core_seconds(Amounts(1, size.kilobytes / 1e3, size.megapixels))
+    seconds = max(seconds, _SECONDS_PER_MEGAPIXEL * size.megapixels)
     count = max(_MIN_DECODED, min(int(_DECODING_SECONDS / seconds), _count_readable(size)))
     rows = [measures.row(*one) for one in sample_records(measures.read, found.shards, count)]
     readable: Sequence[dict[str, Any]] = [row for row in rows if row["reason"] is None]
