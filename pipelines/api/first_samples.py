@@ -16,7 +16,7 @@ from nextscale.infra.outputs.manifest import Output, read_manifest
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.pipelines.api.suggested_commands import command, shorten_path
 from nextscale.pipelines.workspace.home import Workspace
-from nextscale.pipelines.workspace.recipes.gathering import survey_source
+from nextscale.pipelines.workspace.recipes.gathering import estimate_source
 from nextscale.pipelines.workspace.work_estimate import duration, estimate_seconds
 
 _LESSONS = {
@@ -94,7 +94,7 @@ def sample_grid_of(folder: str) -> str | None:
 
 def _describe_data(recipe: Recipe) -> str | None:
     """Return a message about the number of images and what they can teach, or None if that is unknown."""
-    if not (images := survey_source(recipe, BASE_FAMILY).count):
+    if not (images := estimate_source(recipe, BASE_FAMILY).count):
         return None
     subject = recipe.curation.t2i.main_subject
     if recipe.stages and subject and subject.max_images and images > subject.max_images:

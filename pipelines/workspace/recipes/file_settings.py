@@ -95,6 +95,8 @@ def _is_merged(key: str, value: Any, below: Values) -> bool:
         return False
     if isinstance(old := get_value(below, key), dict):
         return bool(value.get("kind", old.get("kind")) == old.get("kind"))
+    if key == "levels":  # They may come from the base model, and the fit may have changed them.
+        return True
     # A new stage is set as a whole. So is a new mapping such as `mixture`, which no default or fit must join.
     is_section = find_section(below, f"{key}.{next(iter(value))}") is not None
     return is_section and key.rpartition(".")[0] != "stages"

@@ -89,7 +89,7 @@ def gather_facts(draft: Draft, has_gpu: bool | None = None, gpus: int | None = N
     if gains_videos(draft) and find_raft_url(outline := _validate_outline(draft, facts)):
         facts = replace(facts, machines=inspect(outline))
     if may_need_more_views(draft):
-        facts = replace(facts, images=survey_source(_validate_outline(draft, facts), BASE_FAMILY))
+        facts = replace(facts, images=estimate_source(_validate_outline(draft, facts), BASE_FAMILY))
     if draft.fit_section.needs and (draft.is_named or draft.asked):
         facts = replace(facts, records=_count_records(_validate_outline(draft, facts)))
     return facts
@@ -102,14 +102,14 @@ def _measure_for_rules(draft: Draft, outline: Recipe, machines: Machines, facts:
     if section.pixels and machines.device and find_asked_size(draft) == "auto":
         facts = replace(facts, sides=_sample_sides(outline))
     if any(one.when.min_images or READINGS in one.values.values() for one in rules):
-        facts = replace(facts, images=survey_source(outline, BASE_FAMILY))
+        facts = replace(facts, images=estimate_source(outline, BASE_FAMILY))
     if not facts.records and (section.needs or any(one.when.min_records for one in rules)):
         facts = replace(facts, records=_count_records(outline, facts.images.count))
     missing = (one.when.model for one in rules if one.when.model and not _is_available(one.when.model))
     return replace(facts, machines=machines, missing_models=frozenset(missing))
 
 
-def survey_source(recipe: Recipe, family: Family) -> Records:
+def estimate_source(recipe: Recipe, family: Family) -> Records:
     """Estimate the size of a source. A source that is not set, or cannot be read, has no records."""
     from nextscale.jobs.plan.estimate.sources import survey
 
@@ -167,7 +167,7 @@ def _count_records(recipe: Recipe, images: float = 0) -> float:
     own = [name for name in recipe.sources.given() if getattr(recipe.sources, name) != BASE_FAMILY]
     families = (family for family in own if family not in TEXT_ONLY)
     return sum(
-        (family == BASE_FAMILY and images) or survey_source(recipe, family).count for family in families
+        (family == BASE_FAMILY and images) or estimate_source(recipe, family).count for family in families
     )
 
 

@@ -1,6 +1,7 @@
 """A value in the user's file or in `--set` is the value that runs, whatever the included fit says."""
 
 import random
+from contextlib import suppress
 from dataclasses import replace
 
 import pytest
@@ -17,7 +18,7 @@ from nextscale.jobs.common.recipe.merge import get_value
 from nextscale.pipelines.project import project_from_environment
 from nextscale.pipelines.workspace.recipes.drafting import start_draft
 from nextscale.pipelines.workspace.recipes.fit import build_workspace, draft_with_fit, resolve_draft
-from nextscale.pipelines.workspace.recipes.recipe_changes import to_json
+from nextscale.pipelines.workspace.recipes.recipe_changes import list_changes, to_json
 from nextscale.pipelines.workspace.recipes.recipe_report import explain_recipe
 
 ALTERNATIVES = (
@@ -45,6 +46,12 @@ def folder(tmp_path, monkeypatch):
 def resolve(recipe, *settings, gpus=0, home="home"):
     with machine(Command(None, (), gpu=gpus)):
         return draft_with_fit(home, recipe, [SOURCE, *settings])
+
+
+def try_to_resolve(*arguments, gpus):
+    with suppress(UserError):
+        return resolve(*arguments, gpus=gpus).recipe
+    return None
 
 
 def write(folder, text):
@@ -83,15 +90,12 @@ def test_what_the_user_writes_runs_or_is_refused(folder, name, gpus):
         for key, value in changes.items():
             _set(written, key, value)
         file, settings = write(folder, yaml.safe_dump(written)), [f"{k}={v}" for k, v in changes.items()]
-        try:
-            from_settings = resolve(name, *settings, gpus=gpus)
-        except UserError:
-            with pytest.raises(UserError):
-                resolve(file, gpus=gpus)
-            continue
-        accepted += 1
-        assert resolve(file, gpus=gpus).recipe == from_settings.recipe
-        assert {key: get_value(to_json(from_settings.recipe), key) for key in changes} == changes
+        found = [try_to_resolve(name, *settings, gpus=gpus), try_to_resolve(file, gpus=gpus)]
+        for recipe in filter(None, found):
+            accepted += 1
+            assert {key: get_value(to_json(recipe), key) for key in changes} == changes
+        if not any(".mixture." in key for key in changes):  # A file's new mixture gets no other families.
+            assert list_changes(*found) == {} if all(found) else not any(found), changes
     assert accepted
 
 
