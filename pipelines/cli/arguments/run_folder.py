@@ -67,7 +67,8 @@ def plan_folder_run(
         reading = read_folder(uri, family)
     except UserError as error:
         if not (stored and _is_home_of(uri, _find_folders(kept), {})):
-            raise _advise(error, uri) from error
+            fix = error.fix or f"For the details, run: nextscale inspect {shlex.quote(uri)}"
+            raise UserError(error.what, error.where or uri, fix) from error
         return _continue_home(stored, recipe, _format_kept(kept), overrides, _describe_kept(uri, kept))
     found, sources = _find_read_folders(reading, own), _format_sources(reading, own, place, recipe)
     lines = list(describe_reading(uri, reading, own, is_chosen=family is not None))
@@ -129,21 +130,6 @@ def _advise_on_missing(uri: str) -> str:
     if re.fullmatch(r"\w[\w.-]*/\w[\w.-]*", uri) and not os.path.lexists(uri.partition("/")[0]):
         return f"Check the path, or for a dataset on the Hugging Face Hub, write hf://datasets/{uri}"
     return f"Check the path, or download example data with: nextscale example-data {shlex.quote(uri)}"
-
-
-def _advise(error: UserError, uri: str) -> UserError:
-    """Return an error of `read_folder` with a remedy that needs no option that only `inspect` has."""
-    from nextscale.jobs.ingest.sources.survey.mapping_advice import UnrecognisedError
-
-    fix, inspect = error.fix, f"nextscale inspect {shlex.quote(uri)}"
-    if isinstance(error, UnrecognisedError):
-        if error.has_table:
-            fix = f"To map its columns, run: {inspect}"
-        elif error.has_other_family:
-            fix = "Leave out --family"
-        else:
-            fix = "Name a folder with images, videos, edits or texts; docs/guide/sources.md lists the layouts"
-    return UserError(error.what, error.where or uri, fix or f"For the details, run: {inspect}")
 
 
 def _find_own_sources(overrides: Sequence[str]) -> dict[str, bool]:

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
+import shlex
 from collections.abc import Sequence
 from itertools import islice
 from typing import cast
 
-from nextscale.infra.errors import UserError
 from nextscale.infra.files.storage import FileInfo
 from nextscale.jobs.ingest.sources.mapped.cells import list_columns
 from nextscale.jobs.ingest.sources.settings import Columns, TableSource
@@ -20,17 +20,8 @@ _USUAL_ROLES = ("caption", "images")
 _OPENED = 8
 
 
-class UnrecognisedError(UserError):
-    """No source could be proposed for a folder. The error's advice names options of `nextscale inspect`."""
-
-    has_table: bool = False
-    """Whether the folder has a table that a mapping of its columns could read."""
-    has_other_family: bool = False
-    """Whether the folder has data, but of another family than the user has named."""
-
-
-def advise_mapping(files: Sequence[FileInfo], family: str) -> str | None:
-    """Describe the columns of the largest table, and the options of `inspect` that map them for a family.
+def advise_mapping(files: Sequence[FileInfo], family: str, uri: str) -> str | None:
+    """Describe the columns of the largest table, and the `inspect` command that maps them for a family.
 
     Return None if there is no readable table among the files.
     """
@@ -47,6 +38,7 @@ def advise_mapping(files: Sequence[FileInfo], family: str) -> str | None:
     mapping = flow_yaml(dict.fromkeys(usual, "COLUMN"))
     optional = ", ".join(role for role in roles if role not in usual)
     return (
-        f"The columns are {format_columns(columns)}. Fill in their roles: --family {family} "
-        f"--set 'columns={mapping}'" + (f" (further roles: {optional})" if optional else "")
+        f"The columns are {format_columns(columns)}. Fill in their roles: "
+        f"nextscale inspect {shlex.quote(uri)} --family {family} --set 'columns={mapping}'"
+        + (f" (further roles: {optional})" if optional else "")
     )

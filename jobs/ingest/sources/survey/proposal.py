@@ -21,7 +21,7 @@ from nextscale.jobs.ingest.sources.selection.cards import CARD, choose_configs, 
 from nextscale.jobs.ingest.sources.settings import Listed
 from nextscale.jobs.ingest.sources.survey.contents import IMAGES, PAGES, PATHS, UNKNOWN_COLUMNS, Contents
 from nextscale.jobs.ingest.sources.survey.file_types import MEDIA, FileType, file_type
-from nextscale.jobs.ingest.sources.survey.mapping_advice import UnrecognisedError, advise_mapping
+from nextscale.jobs.ingest.sources.survey.mapping_advice import advise_mapping
 from nextscale.jobs.ingest.sources.survey.page_folders import find_pages
 from nextscale.jobs.ingest.sources.survey.pair_evidence import weigh_pairs
 from nextscale.jobs.ingest.sources.survey.recognise import FEW, Find, recognise
@@ -227,21 +227,15 @@ def _family_of(kind: str) -> str:
 
 def _unrecognised(uri: str, family: str | None, finds: list[Find], tree: Tree) -> UserError:
     is_table = not finds or finds[0].contents.family or finds[0].contents.fix in ("", UNKNOWN_COLUMNS)
-    mapping = advise_mapping(tree.files, family or "t2i") if is_table else None
+    mapping = advise_mapping(tree.files, family or "t2i", uri) if is_table else None
     if mapping and not family:
         mapping += "; another --family shows its roles"
     if finds and finds[0].contents.family:
-        fix = f"Use --family {finds[0].contents.family}, or specify --kind"
-        fix = f"{mapping}. Or use --family {finds[0].contents.family}" if mapping else fix
-        error = UnrecognisedError(f"nothing for {family} found, but {finds[0]}", uri, fix)
-        error.has_other_family = True
-    elif finds:
-        what = f"no source kind can read what was found: {finds[0]}"
-        if not mapping:
-            return UserError(what, uri, finds[0].contents.fix)
-        error = UnrecognisedError(what, uri, mapping)
-    else:
-        fix = mapping or "Check the path, or specify --kind"
-        error = UnrecognisedError(f"no data recognised {tree.describe()}", uri, fix)
-    error.has_table = bool(mapping)
-    return error
+        fix = f"{mapping}. Or use --family {finds[0].contents.family}" if mapping else "Leave out --family"
+        return UserError(f"nothing for {family} found, but {finds[0]}", uri, fix)
+    if finds:
+        return UserError(
+            f"no source kind can read what was found: {finds[0]}", uri, mapping or finds[0].contents.fix
+        )
+    fix = "Name a folder with images, videos, edits or texts; docs/guide/sources.md lists the layouts"
+    return UserError(f"no data recognised {tree.describe()}", uri, mapping or fix)

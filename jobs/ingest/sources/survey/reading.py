@@ -37,7 +37,7 @@ from nextscale.jobs.ingest.sources.survey.collection import (
 from nextscale.jobs.ingest.sources.survey.contents import IMAGES
 from nextscale.jobs.ingest.sources.survey.file_types import FileType
 from nextscale.jobs.ingest.sources.survey.folder_roles import _MAX_SUBJECT_PHOTOS, ImageRole, guess_image_role
-from nextscale.jobs.ingest.sources.survey.mapping_advice import UnrecognisedError, advise_mapping
+from nextscale.jobs.ingest.sources.survey.mapping_advice import advise_mapping
 from nextscale.jobs.ingest.sources.survey.members import Member, sample_member
 from nextscale.jobs.ingest.sources.survey.preview import Preview
 from nextscale.jobs.ingest.sources.survey.proposal import Proposal, propose
@@ -108,10 +108,8 @@ def read_dataset(proposal: Proposal, seen: Preview | None = None) -> Collection:
 def require_columns(proposal: Proposal, uri: str) -> None:
     """Raise a `UserError` with a mapping to fill in if a proposal is for a table with unknown columns."""
     if proposal.settings["kind"] == "table" and "columns" not in proposal.settings:
-        mapping = advise_mapping(proposal.tree.files, proposal.family)
-        error = UnrecognisedError("no table with known columns found", uri, mapping or "Check the path")
-        error.has_table = bool(mapping)
-        raise error
+        fix = advise_mapping(proposal.tree.files, proposal.family, uri) or "Check the path"
+        raise UserError("no table with known columns found", uri, fix)
 
 
 def choose_recipe(reading: Collection, families: Families[str] | None = None) -> tuple[str, list[str]]:
