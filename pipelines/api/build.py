@@ -3,10 +3,10 @@
 from __future__ import annotations
 
 import sys
-from collections.abc import Mapping, Sequence
-from contextlib import AbstractContextManager, ExitStack, suppress
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field, replace
-from functools import partial
+from functools import cache, partial
 
 from nextscale.assets.execution.cpu_fallback import fall_back_to_cpus
 from nextscale.assets.execution.preflight import check_needs
@@ -53,6 +53,7 @@ from nextscale.pipelines.workspace.disk_forecast import check_space_for_run
 from nextscale.pipelines.workspace.home import Workspace, resume
 from nextscale.pipelines.workspace.models.current import hold_current_model
 from nextscale.pipelines.workspace.models.resolve import stored_models
+from nextscale.pipelines.workspace.pending_work import list_assets_to_build
 from nextscale.pipelines.workspace.recipes.variants import Run, runs_of
 from nextscale.pipelines.workspace.run_request import RunRequest
 
@@ -71,8 +72,8 @@ class SharedData:
 
     Later runs get them as `Project.settled`, and so reuse them even if they are incomplete.
     """
-    printed: set[str] = field(default_factory=set)
-    """The warnings about this machine that earlier runs have printed, and that later runs do not repeat."""
+    print_once: Callable[[str], None] = field(default_factory=lambda: cache(_print))
+    """A function that prints a warning about this machine, unless an earlier run has printed it."""
 
 
 @dataclass(frozen=True, repr=False)
@@ -136,11 +137,11 @@ def _build_runs(launch: Launch, shared: SharedData) -> RunResult:
     if not others:
         return _build(launch, shared)
     _check_variants(workspace, others, request.select, shared)
-    print(f"run 1 of {len(others) + 1}: {first.title}", file=sys.stderr, flush=True)
+    _print(f"run 1 of {len(others) + 1}: {first.title}")
     made = _build(launch, shared)
     warnings, broken, failed = list(made.warnings), list(made.broken), []
     for number, run in enumerate(others, 2):
-        print(f"run {number} of {len(others) + 1}: {run.title}", file=sys.stderr, flush=True)
+        _print(f"run {number} of {len(others) + 1}: {run.title}")
         chosen, again = (keep_matching_terms(run.recipe, one) for one in (request.select, request.rebuild))
         if chosen == "":
             continue
@@ -150,7 +151,7 @@ def _build_runs(launch: Launch, shared: SharedData) -> RunResult:
         except StoppedError, DiskFullError:
             raise
         except UserError as error:  # A variant that diverges must not hold up the others.
-            print(f"warning: {run.title} failed: {error}", file=sys.stderr, flush=True)
+            _print(f"warning: {run.title} failed: {error}")
             failed.append((run, error))
             continue
         warnings += [f"{run.title}: {line}" for line in result.warnings if line not in made.warnings]
@@ -159,7 +160,7 @@ def _build_runs(launch: Launch, shared: SharedData) -> RunResult:
     # Dagster shows only the latest output of each asset, which must be that of the home's own recipe.
     _build(check_request(workspace, RunRequest(select=request.select, adopts=request.adopts)), shared)
     if failed:
-        print(f"to compare the finished runs: {command(workspace.home, 'compare')}", file=sys.stderr)
+        _print(f"to compare the finished runs: {command(workspace.home, 'compare')}")
         (run, why), count = failed[0], f"{len(failed)} of {len(others) + 1} runs failed"
         raise UserError(f"{count}; {run.title}: {why.what}", why.where, why.fix)
     return replace(made, warnings=warnings, broken=broken)
@@ -172,25 +173,11 @@ def _check_variants(
     for recipe in {run.variant: run.recipe for run in runs if run.variant != BASELINE}.values():
         if terms := keep_matching_terms(recipe, select or "*"):
             variant = Workspace(workspace.home, recipe)
-            done = {place.asset.key for place in variant.places() if place.manifest}
-            chosen = selected(job_assets(recipe), terms, upstream=True)
-            left = [one for one in chosen if one.key not in done]
-            with _fall_back_to_cpus(recipe, left, shared):
+            keys = list_assets_to_build(variant, terms)
+            left = [one for one in job_assets(recipe) if one.key in keys]
+            with fall_back_to_cpus(recipe, (one.resources for one in left), shared.print_once):
                 for line in check_needs(variant.project(), left):
-                    print(line, file=sys.stderr, flush=True)
-
-
-def _fall_back_to_cpus(
-    recipe: Recipe, assets: Sequence[JobAsset], shared: SharedData
-) -> AbstractContextManager[None]:
-    """Return a context that keeps the assets off GPUs that cannot train, with one warning per command."""
-
-    def warn(line: str) -> None:
-        if line not in shared.printed:
-            shared.printed.add(line)
-            print(line, file=sys.stderr, flush=True)
-
-    return fall_back_to_cpus(recipe, (asset.resources for asset in assets), warn)
+                    shared.print_once(line)
 
 
 def keep_matching_terms(recipe: Recipe, selection: str | None) -> str | None:
@@ -232,10 +219,11 @@ def _build(launch: Launch, shared: SharedData, is_own: bool = True) -> RunResult
         view.position.expect(total, ((one.asset, one.partition) for one in pending))
         left = {one.asset for one in pending}
         to_make = [one for one in chosen if one.key in left]
-        running.enter_context(_fall_back_to_cpus(project.recipe, to_make, shared))
+        resources = (one.resources for one in to_make)
+        running.enter_context(fall_back_to_cpus(project.recipe, resources, shared.print_once))
         _start_lone_worker(project, to_make, drops)
         for line in check_needs(project, to_make):
-            print(line, file=sys.stderr, flush=True)
+            shared.print_once(line)
         # The recipe is stored only now, because one that cannot even start must not replace the home's.
         if keeps_recipe:
             workspace.keep_recipe()
@@ -246,7 +234,7 @@ def _build(launch: Launch, shared: SharedData, is_own: bool = True) -> RunResult
             warns=is_own and (workspace.layers is not None or any(one.group == "training" for one in chosen)),
         )
         for line in check_space_for_run(workspace, project, pending):
-            print(printable(f"warning: {line}"), file=sys.stderr, flush=True)
+            _print(f"warning: {line}")
         parts: Sequence[str | None] = [selection]
         if first := keeps_recipe and first_samples(workspace, chosen, left):
             view.show_phase("estimating the time")
@@ -270,7 +258,7 @@ def _build(launch: Launch, shared: SharedData, is_own: bool = True) -> RunResult
             # A run with nothing to build checks only empty outputs, to avoid reading the other catalogues.
             if left or not result.counts.kept:
                 for line in warnings.check(locator.place(result.asset, result.partition)):
-                    print(f"warning: {line}", file=sys.stderr, flush=True)
+                    _print(f"warning: {line}")
         view.show_phase("checking that no record was lost")
         _sort_results(
             results, [[asset] for asset in chosen] if first else group_by_partitioning(chosen), drops
@@ -284,11 +272,15 @@ def _build(launch: Launch, shared: SharedData, is_own: bool = True) -> RunResult
         return RunResult(workspace.home, workspace.recipe, results, lines, broken)
 
 
+def _print(line: str) -> None:
+    print(printable(line), file=sys.stderr, flush=True)
+
+
 def _show_failure(view: View, failed: list[str], asset: str, partition: str | None, error: Exception) -> None:
     view.unwatch(asset, partition)
     failed.append(name := describe(asset, partition))
     reason = str(error) if isinstance(error, UserError) else one_line(error)
-    print(printable(f"{name} failed, and independent work goes on: {reason}"), file=sys.stderr, flush=True)
+    _print(f"{name} failed, and independent work goes on: {reason}")
 
 
 def _sort_results(results: list[StageResult], groups: Sequence[list[JobAsset]], drops: Drops) -> None:
@@ -303,9 +295,9 @@ def _sort_results(results: list[StageResult], groups: Sequence[list[JobAsset]], 
 
 def _print_notes(workspace: Workspace, warns: bool) -> None:
     for line in (*workspace.fit_note.splitlines(), *workspace.notes):
-        print(printable(line), file=sys.stderr, flush=True)
+        _print(line)
     for line in describe_unused_sources(workspace.recipe) if warns else ():
-        print(f"warning: {line}", file=sys.stderr, flush=True)
+        _print(f"warning: {line}")
 
 
 def _start_lone_worker(project: Project, left: Sequence[JobAsset], drops: Drops) -> None:

@@ -40,6 +40,7 @@ from nextscale.pipelines.pages.data.recounts import mark_ids
 from nextscale.pipelines.pages.data.shown_corrections import read_log_or_empty
 from nextscale.pipelines.pages.settings.setting_edits import describe_conflict
 from nextscale.pipelines.pages.site import Here, Site, link
+from nextscale.pipelines.pages.training.queue_entry import QueueEntry
 from nextscale.pipelines.workspace.data.dataset import DatasetCounts
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.recipes.drafting import adopt_recipe
@@ -320,7 +321,7 @@ def save(site: Here, family: str, name: str, form: Annotated[dict[str, str], Dep
                 raise describe_conflict(setting, text or "none")
         adopt_recipe(site.home.uri, limits.change(recipe, moved), "the Thresholds page")
     if "run" in form:
-        site.commands.start("run", "--select", f"{family}/*")
+        site.commands.queue.submit([QueueEntry(action="build", target=f"{family}/*")])
         return RedirectResponse("/", 303)
     return RedirectResponse(link(f"/thresholds/{stage.key}", drop=form.get("drop"), saved=1), 303)
 

@@ -25,7 +25,6 @@ from nextscale.pipelines.pages.training.launch_form import check_entry, read_swe
 from nextscale.pipelines.pages.training.queue_entry import Hyperparameters, QueueEntry
 from nextscale.pipelines.workspace.home import Workspace, resume
 from nextscale.pipelines.workspace.models.current import find_current_model, make_current
-from nextscale.pipelines.workspace.models.experiments import is_experiment
 from nextscale.pipelines.workspace.models.resolve import stored_models
 from nextscale.pipelines.workspace.models.retrain import (
     archive_recipe,
@@ -72,13 +71,8 @@ def start_continuation(
 
 
 def is_continued_for_project(model: StoredModel) -> bool:
-    """Return whether continuing a model changes the project's recipe, and is therefore no experiment.
-
-    A finished model qualifies only if it has the project's settings, so that nothing but its length changes.
-    """
-    if model.stored.recipe is None or is_experiment(model):
-        return False
-    return not (model.place.manifest and differences(model.workspace.recipe, find_own_recipe(model)))
+    """Return whether a finished model has the project's settings, so that continuing it is no experiment."""
+    return bool(model.stored.recipe) and not differences(model.workspace.recipe, find_own_recipe(model))
 
 
 @routes.get("/current")

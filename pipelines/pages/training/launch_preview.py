@@ -8,7 +8,6 @@ from fastapi.responses import PlainTextResponse
 from nextscale.assets.selection import select
 from nextscale.pipelines.api.launch import Launch
 from nextscale.pipelines.pages.common.home_models import open_for_request
-from nextscale.pipelines.pages.common.snapshot import Snapshot
 from nextscale.pipelines.pages.site import Here
 from nextscale.pipelines.pages.training.launch_form import check_entry, read_sweep
 from nextscale.pipelines.pages.training.queue_entry import QueueEntry
@@ -23,12 +22,10 @@ routes = APIRouter(prefix="/training/plan")
 
 
 @routes.get("")
-def plan(request: Request, site: Here, timed: bool = True) -> Response:
+def plan(request: Request, site: Here) -> Response:
     """Render a preview of a launch. For a sweep, it lists all trainings, and checks and estimates the first.
 
-    Args:
-        timed: whether to wait for the estimate of the time. The first estimate imports torch and surveys the
-            sources, so the form shows the rest of the preview first.
+    The page requests the time afterwards, because the first estimate imports torch and surveys the sources.
     """
     home = site.home.look()
     workspace = resume(site.home.uri)
@@ -51,7 +48,6 @@ def plan(request: Request, site: Here, timed: bool = True) -> Response:
         ),
         reused=len(launch.assets) - len(to_build),
         to_build=to_build,
-        time=_describe_time(launch.workspace, home, to_build) if timed else None,
     )
 
 
@@ -61,20 +57,14 @@ def estimate_time(request: Request, site: Here) -> Response:
     home, workspace = site.home.look(), resume(site.home.uri)
     first = read_sweep(workspace, home, request.query_params)[0]
     launch = check_entry(workspace, first)
-    return PlainTextResponse(_describe_time(launch.workspace, home, _list_work(first, launch)))
+    # The snapshot caches the sizes of the sources, which take seconds to estimate.
+    recipe = launch.workspace.recipe.model_copy(update={"expected": home.source_sizes})
+    keys = _list_work(first, launch)
+    seconds = estimate_seconds(Workspace(workspace.home, recipe), keys) if keys else None
+    return PlainTextResponse(f" in about {duration(sum(seconds.values()))}" if seconds else "")
 
 
 def _list_work(entry: QueueEntry, launch: Launch) -> list[str]:
     """Return the keys of the assets that a training's launch builds."""
     restarted = select(launch.assets, f"{launch.training}+") if entry.given.start_from else []
     return list_assets_to_build(launch.workspace, launch.request.select, {one.key for one in restarted})
-
-
-def _describe_time(workspace: Workspace, home: Snapshot, keys: list[str]) -> str:
-    """Return ` in about <duration>`, or an empty string if there is no work or no estimate."""
-    if not keys:
-        return ""
-    # The snapshot caches the sizes of the sources, which take seconds to estimate.
-    surveyed = Workspace(workspace.home, workspace.recipe.model_copy(update={"expected": home.source_sizes}))
-    seconds = estimate_seconds(surveyed, keys)
-    return f" in about {duration(sum(seconds.values()))}" if seconds else ""

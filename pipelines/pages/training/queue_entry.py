@@ -13,10 +13,8 @@ from pydantic import BaseModel, Field
 
 from nextscale.assets.home.history.recipes import read_archived, recipe_id
 from nextscale.infra.errors import UserError
-from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import format_id, parse_id
 from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.training.reporting.run_files import training_of, weights_name
 from nextscale.pipelines.pages.common.home_models import find_home_model
 from nextscale.pipelines.workspace.home import Workspace, resume
 from nextscale.pipelines.workspace.models.comparison import format_yaml
@@ -115,17 +113,12 @@ def prepare_command(home: str, entry: QueueEntry) -> list[str]:
 
 
 def _list_training_options(workspace: Workspace, entry: QueueEntry) -> list[str]:
-    stage, given = entry.target, entry.given.to_dict()
     if not entry.recipe or (recipe := read_archived(workspace.home, entry.recipe)) is None:
         raise UserError("the recipe that it was queued with is missing", fix="Launch it again")
-    if stage not in recipe.stages:
-        raise UserError(f"its recipe has no stage {stage}", fix="Launch it again")
-    inherited = recipe.stages[stage].start_from or ""
-    if given.get("start_from"):
-        find_home_model(workspace, given["start_from"])
-    elif "start_from" not in given and training_of(inherited)[0] and not storage.is_there(inherited):
-        what = f"its base model {weights_name(inherited)} was deleted"
-        raise UserError(what, fix="Launch it again from another model")
+    if entry.target not in recipe.stages:
+        raise UserError(f"its recipe has no stage {entry.target}", fix="Launch it again")
+    if entry.given.start_from:  # A path must not pass for a model of the home.
+        find_home_model(workspace, entry.given.start_from)
     earlier = [f"--recipe={entry.recipe}"] * (recipe_id(recipe) != recipe_id(workspace.recipe))
-    overrides = [f"--set={one}" for one in overrides_of(recipe, stage, given)]
+    overrides = [f"--set={one}" for one in overrides_of(recipe, entry.target, entry.given.to_dict())]
     return [*earlier, *overrides, *entry.build_request(recipe).format_options()]

@@ -274,7 +274,7 @@ def test_the_form_says_what_it_would_build_and_refuses_bad_values(trained, home)
     with visit(home) as visitor:
         assert "training/finetune" not in visitor.read("/training/plan", stage="finetune")
         planned = visitor.read("/training/plan", stage="finetune", learning_rate="1e-4")
-        assert re.search(r"Builds .*training/finetune.* in about \d+ min", planned)
+        assert re.search(r"Builds .*training/finetune", planned)
         assert "packs/finetune" not in planned
         wrong = [{"learning_rate": one} for one in ("abc", "-1", "nan", "")] + [
             {"steps": "0"},

@@ -157,3 +157,11 @@ def test_only_the_stored_request_keeps_a_resumed_launch_from_evaluating(home, cl
     assert click("/training/continue", {"model": "renamed"}) == [0]
     assert find_stored("renamed", home, None).place.manifest
     assert Path(home, "evals/finetune").exists() != is_recorded
+
+
+def test_a_recipe_whose_base_model_was_deleted_is_refused_everywhere(home, interfaces):
+    begin(home, None, [S + "start_from=last"])
+    shutil.rmtree(find_stored("last", home, None).place.folder)
+    refusals = [launch({"steps": 1}, {}) for launch in interfaces]
+    assert refusals == [refusals[0]] * 4
+    assert "start_from" in refusals[0]

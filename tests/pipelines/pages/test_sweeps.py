@@ -121,13 +121,13 @@ def test_a_launch_ends_the_choice_of_a_model_only_if_it_trains(home, click):
     project, form = nextscale.Project(home=home), {"stage": "later"}
     assert click("/training/current", {"model": "first"}) == []
     with visit(home) as visitor:
-        assert "the current model stays as it is" in visitor.read("/training/plan", timed=False, **form)
+        assert "the current model stays as it is" in visitor.read("/training/plan", **form)
     assert click("/training/launch", form) == [0]
     assert project.current_model() == "first"
 
     nextscale.Project(None, home, ["stages.later.steps=1"]).build("packs/later")
     with visit(home) as visitor:
-        assert "its model becomes current" in visitor.read("/training/plan", timed=False, **form)
+        assert "its model becomes current" in visitor.read("/training/plan", **form)
     assert click("/training/launch", form | {"name": "shorter"}) == [0]
     assert nextscale.Project(home=home).current_model() == "shorter"
 

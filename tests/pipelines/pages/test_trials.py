@@ -176,9 +176,9 @@ def test_a_trial_can_skip_its_evaluation(home, click):
     form = {"stage": "finetune", "steps": "1"}
     with visit(home) as visitor:
         whole = visitor.read("/training/plan", **form)
-        quick = visitor.read("/training/plan", **form, skip_evaluation="on", timed="false")
+        quick = visitor.read("/training/plan", **form, skip_evaluation="on")
         assert visitor.read("/training/plan/time", **form) == " in about 1 min"
-    assert "evaluation/finetune/fixed_prompts in about 1 min." in whole
+    assert "evaluation/finetune/fixed_prompts" in whole
     assert "evaluation/" not in quick
     assert "estimating the time" in quick
     assert click("/training/launch", form | {"skip_evaluation": "on"}) == [0]
@@ -210,7 +210,7 @@ def test_a_quick_trial_is_compared_after_six_clicks(home, browser, serve_pages):
 
 def test_the_preview_names_the_model_that_has_the_settings_already(home):
     with visit(home) as visitor:
-        form = {"stage": "finetune", "name": "again", "note": "new", "timed": False}
+        form = {"stage": "finetune", "name": "again", "note": "new"}
         assert "<bdi>first</bdi></a>. That model keeps its own name," in visitor.read(
             "/training/plan", **form
         )
