@@ -326,7 +326,11 @@ def _mixture(output: Published) -> Verdict:
         wanted = limited | fixed | {name: rest * one / sum(others.values()) for name, one in others.items()}
     tokens: Counter[str] = Counter()
     longest: Counter[str] = Counter()
+    offered: Counter[str] = Counter()
     for batch in _catalogue(output, "status", "portion", "tokens", "packs"):
+        fitting = pa.table(batch).filter(pc.less_equal(batch["tokens"], output.settings.packing.max_tokens))
+        for row in fitting.group_by("portion").aggregate([("tokens", "max")]).to_pylist():
+            offered[row["portion"]] = max(offered[row["portion"]], row["tokens_max"])
         packed = batch.filter(pc.equal(batch["status"], "kept"))
         copies = pc.multiply(packed["tokens"], pc.list_value_length(packed["packs"]))
         table = pa.table({"portion": packed["portion"], "copies": copies, "tokens": packed["tokens"]})
@@ -336,7 +340,8 @@ def _mixture(output: Published) -> Verdict:
     total, weights = sum(tokens.values()), sum(wanted.values())
     shares = {name: tokens[name] / total if total else 0.0 for name in {*tokens, *wanted}}
     # A portion may miss its fraction by one document, and by the documents that were forgotten.
-    slack = (sum(longest.values()) + _forgotten_total(output, "tokens")) / max(1, total)
+    unpacked = sum(offered[name] for name in wanted if not tokens[name])
+    slack = (sum(longest.values()) + unpacked + _forgotten_total(output, "tokens")) / max(1, total)
     problems = [
         f"{name} is {share:.2%} of the tokens, the recipe says {wanted.get(name, 0) / weights:.2%}"
         for name, share in sorted(shares.items())
