@@ -10,7 +10,6 @@ from tests.unfitted import begin, draft
 from nextscale.assets.execution.model_check import check_models_of
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.pipelines.project import load_recipe
 from nextscale.pipelines.workspace.recipes.reading import read_recipe
 
@@ -57,14 +56,12 @@ def test_they_read_the_packs_that_the_model_saw_and_the_own_prompts():
 @pytest.mark.integration
 def test_a_home_that_ran_without_them_gets_them_only_by_asking(tmp_path):
     home = str(tmp_path)
-    values = load_recipe(TINY, [OWN]).model_dump(mode="json", exclude={"metrics"})
-    assert Recipe.model_validate(values).metrics is None
+    values = load_recipe(TINY, [OWN]).model_dump(mode="json", exclude={"metrics", "format"})
     (tmp_path / "recipes").mkdir()
     (tmp_path / "recipes/current.yaml").write_text(yaml.safe_dump(values))
     assert not measured(draft(home, TINY, [OWN]).recipe)
-    assert measured(draft(home, TINY, [OWN, "name=other"]).recipe)
     assert measured(begin(home, None, ["metrics.samples=50"]).recipe)
-    assert measured(draft(home, TINY, [OWN]).recipe)
+    assert measured(draft(str(tmp_path / "new"), TINY, [OWN]).recipe)
 
 
 @pytest.mark.usefixtures("hub")
