@@ -27,7 +27,7 @@ from PIL import Image
 
 from nextscale.infra.hardware.machines import Gpu
 from nextscale.infra.launching.launch import InProcessLauncher
-from nextscale.jobs.common.runtime import units
+from nextscale.jobs.common.runtime.unit_worker import run_unit
 from nextscale.jobs.common.training.optimizers.engine import start_engine
 from nextscale.jobs.tokenize.extract.codes import PictureEncoder
 from nextscale.model.tokenizer.autoencoder import LatentEncoder
@@ -112,7 +112,7 @@ class _Machine:
 def _run_units(output: Any, pending: Any, work: Any, _resources: Any, arguments: Any, *_: Any) -> Any:
     worker = work(*arguments) if pending and inspect.isclass(work) else work
     for unit in pending:
-        yield unit, units._do(unit, output, worker)
+        yield unit, run_unit(unit, output, worker)
 
 
 def _start_without_deepspeed(
@@ -138,7 +138,7 @@ def pretend_gpu_machine(**card: Any) -> Iterator[dict[str, JobCounts]]:
             "in_batches", PictureEncoder.encode
         ),
         "jobs.common.runtime.units._outcomes": _run_units,
-        "jobs.common.runtime.units._start_ahead": lambda _module: None,
+        "jobs.common.runtime.units.start_workers_ahead": lambda *_: None,
         "jobs.common.training.launching.workers._run_on_ray": machine.run_training,
         "jobs.train.trainer.spare_cores": lambda: 0,
         "jobs.train.trainer.start_engine": _start_without_deepspeed,

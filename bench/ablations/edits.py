@@ -27,8 +27,9 @@ from torch.nn.functional import max_pool2d
 from bench.harness import write_result
 from nextscale.jobs.common.media.tensors import to_images, to_tensor
 from nextscale.jobs.common.models.exported import read_exported
-from nextscale.jobs.common.models.load import load_text, load_tokenizer
+from nextscale.jobs.common.models.load import load_tokenizer
 from nextscale.jobs.common.models.resolve import find_exported
+from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.generate.generator import Ask, Generator
 from nextscale.jobs.generate.output_files import images
 from nextscale.jobs.ingest.sources.settings import EditTask

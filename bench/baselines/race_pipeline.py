@@ -24,7 +24,8 @@ from torch import Tensor
 from bench.harness import kept
 from bench.orchestration.demo import nextscale, status
 from nextscale.jobs.common.formats.token_readers import DocumentReader, read_on
-from nextscale.jobs.common.models.load import load_text, load_tokenizer
+from nextscale.jobs.common.models.load import load_tokenizer
+from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.common.training.checkpoints.reading import read_checkpoint
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.generate.generator import Ask, Generator, of_images, sample_seeds

@@ -23,7 +23,7 @@ import nextscale
 from nextscale.infra.config.inference import Inference
 from nextscale.jobs.common.encoders.encoder import load_encoder
 from nextscale.jobs.common.media.tensors import compute_dtype, to_tensor
-from nextscale.jobs.common.models.load import load_text
+from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.common.training.precision import INITIAL_SCALE, how_to_compute
 from nextscale.jobs.generate.model import Model

@@ -21,8 +21,9 @@ from torch import Tensor
 
 from bench.gpu.gpu_agreement import Check, closeness, cosine, extract_codes, generate_examples, same
 from nextscale.jobs.common.media.tensors import to_tensor
-from nextscale.jobs.common.models.load import load_text, load_transformer
+from nextscale.jobs.common.models.load import load_transformer
 from nextscale.jobs.common.models.resolve import require_export
+from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.common.training.optimizers.engine import start_engine
 from nextscale.jobs.common.training.precision import PADDED_TO
 from nextscale.jobs.common.training.process_group import World

@@ -26,8 +26,9 @@ from torch.utils._python_dispatch import TorchDispatchMode
 import nextscale
 from bench.gpu.gpu_agreement import PROMPTS, closeness, generate_examples
 from bench.harness import write_result
-from nextscale.jobs.common.models.load import load_text, new_transformer
+from nextscale.jobs.common.models.load import new_transformer
 from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.common.training.optimizers.deepspeed_setup import import_deepspeed
 from nextscale.jobs.common.training.optimizers.engine import start_engine
 from nextscale.jobs.common.training.process_group import ALONE

@@ -9,7 +9,8 @@ from nextscale.infra.config.inference import Inference
 from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.manifest import Manifest
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.common.models.load import load_text, load_tokenizer
+from nextscale.jobs.common.models.load import load_tokenizer
+from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.train import run as stage
 from nextscale.jobs.train.settings import Previews, TrainSettings
 from nextscale.model.scales import nearest

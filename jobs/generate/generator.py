@@ -31,12 +31,12 @@ from nextscale.jobs.common.media.images import fit_to
 from nextscale.jobs.common.media.tensors import to_images, to_tensor
 from nextscale.jobs.common.models.load import (
     explain_not_finite,
-    load_text,
     load_tokenizer,
     load_transformer,
     model_hash,
     require_match,
 )
+from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.common.runtime.batch_runner import ON_CPU, PIXELS_AT_ONCE, Runner, count_free_bytes
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.generate.batch_size import (

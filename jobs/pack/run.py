@@ -24,7 +24,8 @@ from nextscale.infra.outputs.manifest import Manifest, Output, Receipt, read_man
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.fingerprints.places import as_compared
 from nextscale.jobs.common.formats.schemas import PACKS_SCHEMA, SCHEDULES_KEY, read_provenance, with_metadata
-from nextscale.jobs.common.models.load import load_text, require_markers, tokenizer_config, transformer_config
+from nextscale.jobs.common.models.load import require_markers, tokenizer_config, transformer_config
+from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.curate.scores.settings import score_name
 from nextscale.jobs.pack.best_documents import resolve_best
 from nextscale.jobs.pack.exchange import WORK

@@ -168,7 +168,7 @@ def _as_dialogues(table: pa.Table, text_tokenizer: str) -> pa.Table:
     from nextscale.jobs.common.formats.sequences import (
         as_dialogue,  # loads torch, which packing does not otherwise need
     )
-    from nextscale.jobs.common.models.load import load_text
+    from nextscale.jobs.common.models.text_loading import load_text
 
     text = load_text(text_tokenizer)
     rows = []

@@ -9,8 +9,9 @@ import torch
 from torch import Tensor, nn
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.models.load import load_text, load_tokenizer, load_transformer, require_match
+from nextscale.jobs.common.models.load import load_tokenizer, load_transformer, require_match
 from nextscale.jobs.common.models.small_decoder import load_small_decoder
+from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.common.training.loop import Task
 from nextscale.jobs.generate.device import choose_runner, tokenizer_dtype
 from nextscale.jobs.generate.generator import Generator

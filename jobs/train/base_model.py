@@ -23,10 +23,11 @@ from nextscale.infra.files import storage
 from nextscale.infra.outputs.manifest import INPUTS, Manifest, find_manifest
 from nextscale.jobs.common.models.errors import blame_setting
 from nextscale.jobs.common.models.exported import LORA_WEIGHTS
-from nextscale.jobs.common.models.load import load_text, model_folder, require_match, require_model_format
+from nextscale.jobs.common.models.load import model_folder, require_match, require_model_format
 from nextscale.jobs.common.models.resolve import Export, find_export, resolve
 from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.common.models.stored import StoredTensors
+from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.model.hub import PIN, local_folder
 from nextscale.model.meta_init import init_on_meta
 from nextscale.model.text import TextTokenizer, same_ids

@@ -19,8 +19,9 @@ from dataclasses import replace
 import torch
 
 from nextscale.infra.families import TEXT_ONLY
-from nextscale.jobs.common.models.load import load_language_model, load_text
+from nextscale.jobs.common.models.load import load_language_model
 from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.train.loader import Batch
 from nextscale.model.transformer.loss import MAX_LOGITS
 from nextscale.model.transformer.sequence.layout import IGNORED, PackedBatch, TextPart, pack

@@ -23,7 +23,6 @@ from nextscale.jobs.common.formats.token_readers import PackReader
 from nextscale.jobs.common.models.configuration import reconfigure_transformer
 from nextscale.jobs.common.models.load import (
     REBUILD,
-    load_text,
     load_tokenizer,
     load_transformer,
     model_folder,
@@ -32,6 +31,7 @@ from nextscale.jobs.common.models.load import (
 )
 from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.common.models.stored import StoredTensors
+from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.common.training.checkpoints.files import PT_MARKER, files_by_step
 from nextscale.jobs.common.training.checkpoints.merged_lora import FACTORS
 from nextscale.jobs.common.training.checkpoints.reading import WIDTH_SCALED, Saved, read_checkpoints

@@ -20,7 +20,7 @@ from nextscale.infra.outputs.manifest import (
     read_manifest,
 )
 from nextscale.jobs.common.formats.token_readers import PackReader
-from nextscale.jobs.common.models.load import load_text
+from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.common.runtime.prefetch import load_ahead, spare_cores
 from nextscale.jobs.common.training.checkpoints.merged_lora import FACTORS
 from nextscale.jobs.common.training.checkpoints.reading import Saved, read_resumed

@@ -205,6 +205,7 @@ def _build(launch: Launch, shared: SharedData, is_own: bool = True) -> RunResult
         project = replace(
             workspace.project(view.watch),
             needs_checked=True,
+            rebuild=launch.rebuilt,  # It also decides whether a source is listed again.
             on_result=view.finish,
             on_failure=partial(_show_failure, view, failed),
         )
@@ -221,7 +222,7 @@ def _build(launch: Launch, shared: SharedData, is_own: bool = True) -> RunResult
         to_make = [one for one in chosen if one.key in left]
         resources = (one.resources for one in to_make)
         running.enter_context(fall_back_to_cpus(project.recipe, resources, shared.print_once))
-        _start_lone_worker(project, to_make, drops)
+        _start_workers(project, to_make, drops)
         for line in check_needs(project, to_make):
             shared.print_once(line)
         # The recipe is stored only now, because one that cannot even start must not replace the home's.
@@ -300,10 +301,10 @@ def _print_notes(workspace: Workspace, warns: bool) -> None:
         _print(f"warning: {line}")
 
 
-def _start_lone_worker(project: Project, left: Sequence[JobAsset], drops: Drops) -> None:
-    """Start the worker process early if the run begins with a source that has a single shard.
+def _start_workers(project: Project, left: Sequence[JobAsset], drops: Drops) -> None:
+    """Start the worker processes early if the run begins with a source that has few shards.
 
-    The worker then imports its modules while Dagster sets up the run.
+    The workers then import their modules while Dagster sets up the run.
     """
     from nextscale.jobs.ingest.sources.discover import raw_asset
     from nextscale.jobs.ingest.sources.shards import read_shards
@@ -313,7 +314,8 @@ def _start_lone_worker(project: Project, left: Sequence[JobAsset], drops: Drops)
     first, own = left[0], drops[left[0].family]
     if raw_asset(first.family) not in first.inputs or len(own) != 1:
         return
-    if len(read_shards(project.find_listings(first.family)[own[0]])) == 1:
-        from nextscale.jobs.common.runtime.units import _start_ahead
+    from nextscale.jobs.common.runtime.units import start_workers_ahead
 
-        _start_ahead(first.job.partition(":")[0])
+    start_workers_ahead(
+        first.job.partition(":")[0], len(read_shards(project.find_listings(first.family)[own[0]]))
+    )

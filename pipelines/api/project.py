@@ -451,7 +451,8 @@ class Project:
             config: the configuration of the transformer that reads the packs. Default: the recipe's `model`.
         """
         from nextscale.jobs.common.fingerprints.pins import apply_pins
-        from nextscale.jobs.common.models.load import load_text, tokenizer_config, transformer_config
+        from nextscale.jobs.common.models.load import tokenizer_config, transformer_config
+        from nextscale.jobs.common.models.text_loading import load_text
         from nextscale.jobs.train.dataset import PackDataset
 
         workspace, name = self._workspace(), stage.removeprefix("packs/")

@@ -12,8 +12,9 @@ from nextscale.infra.outputs.document import Document, ImageSegment, TextSegment
 from nextscale.infra.outputs.manifest import INPUTS, FileEntry, Manifest, Output, input_hashes, read_manifest
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.formats.curated_tars import Media, iter_unit, tar_bytes
-from nextscale.jobs.common.models.load import load_text, transformer_config
+from nextscale.jobs.common.models.load import transformer_config
 from nextscale.jobs.common.models.settings import Model, ModelSizes
+from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.sample_data.scenes.sample import make_sample
 from nextscale.jobs.tokenize.tokenizer.settings import Level
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig

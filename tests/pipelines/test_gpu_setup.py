@@ -165,7 +165,7 @@ def first_job(monkeypatch):
         raise UserError("the first job has started", "test", "Go on")
 
     monkeypatch.setattr(InProcessLauncher, "run", stop)
-    monkeypatch.setattr("nextscale.jobs.common.runtime.units._start_ahead", lambda _: None)
+    monkeypatch.setattr("nextscale.jobs.common.runtime.units.start_workers_ahead", lambda *_: None)
     return seen
 
 

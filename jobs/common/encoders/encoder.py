@@ -22,7 +22,8 @@ from nextscale.jobs.common.encoders.transformers_encoder import PublishedEncoder
 from nextscale.jobs.common.media.images import fit
 from nextscale.jobs.common.media.tensors import to_tensor
 from nextscale.jobs.common.models.errors import blame_setting
-from nextscale.jobs.common.models.load import load_text, published_folder
+from nextscale.jobs.common.models.load import published_folder
+from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.common.runtime.batch_runner import ON_CPU, Network, Runner
 from nextscale.jobs.common.runtime.decoding import AnyImage
 from nextscale.model.folder_format import read_config

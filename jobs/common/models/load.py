@@ -22,12 +22,13 @@ from nextscale.jobs.common.models.configuration import UNFIT_EXPERTS, apply_opti
 from nextscale.jobs.common.models.errors import blame_setting
 from nextscale.jobs.common.models.node_cache import REBUILD as REBUILD
 from nextscale.jobs.common.models.node_cache import cached_copy, damaged, temporary_copy
-from nextscale.jobs.common.models.resolve import find_export, text_tokenizer_of
+from nextscale.jobs.common.models.resolve import find_export
 from nextscale.jobs.common.models.settings import LANGUAGE_MODELS, Model
+from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.model.devices import find_device
 from nextscale.model.folder_format import FORMAT
 from nextscale.model.hub import UnavailableError, local_folder
-from nextscale.model.text import TextTokenizer, begin_id_of, load_text_tokenizer, without_added_markers
+from nextscale.model.text import TextTokenizer, begin_id_of, without_added_markers
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.tokenizer.autoencoder import NotFiniteError
 from nextscale.model.transformer.config import TransformerConfig
@@ -226,16 +227,6 @@ def _report_damage(output: str) -> Iterator[None]:
     except (OSError, ValueError) as error:
         fix = REBUILD if find_manifest(output) else "Export or download the model again"
         raise UserError(f"the model cannot be read ({error})", output, fix) from error
-
-
-def load_text(name: str) -> TextTokenizer:
-    """Load the text tokenizer called `name`. The name of an exported model selects that model's tokenizer.
-
-    Raises:
-        UserError: the tokenizer cannot be loaded.
-    """
-    with blame_setting("model.text_tokenizer", "Use builtin, a local folder or a hub name"):
-        return load_text_tokenizer(text_tokenizer_of(name))
 
 
 def require_markers(text: TextTokenizer, name: str) -> None:

@@ -2,8 +2,8 @@
 
 Read `units.py` first. A *unit* is a named piece of a job's work, such as one shard, which is retried on its
 own. A *receipt* is the file that marks a unit as finished, so a resumed job runs only the units without one.
-The *driver* is the process that hands units to *workers*, which run on Ray or in a child process
-(`single_worker.py`).
+The *driver* is the process that hands units to *workers*, which run on Ray (`ray_units.py`) or in child
+processes (`child_units.py`).
 
 `attempts.py` isolates records that crash their worker, `unit_progress.py` reports progress within a unit, and
 `earlier.py` reuses per-record results of earlier outputs. `batch_runner.py` does batch inference. `ahead.py`

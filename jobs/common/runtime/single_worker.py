@@ -1,9 +1,4 @@
-"""Run a stage with a single unit of work in one child process, without Ray.
-
-Ray takes seconds to start, and has nothing to parallelise in such a stage. The unit still cannot run in the
-caller's process, which must survive a record that crashes its decoder. This file is also the script that the
-child process runs.
-"""
+"""Define `LoneWorker`, a child process that runs pickled calls. This file is also the script that it runs."""
 
 from __future__ import annotations
 
@@ -14,7 +9,9 @@ import pickle
 import signal
 import sys
 import traceback
-from multiprocessing.connection import Connection, Pipe
+from collections.abc import Iterable
+from contextlib import suppress
+from multiprocessing.connection import Connection, Pipe, wait
 from typing import Any
 
 
@@ -54,8 +51,17 @@ class LoneWorker:
             RuntimeError: the function raised an error, or could not be unpickled. The message includes the
                 traceback.
         """
-        try:
+        self.send(pickled)
+        return self.receive()
+
+    def send(self, pickled: bytes) -> None:
+        """Start a call as `call` does, without waiting for its result."""
+        with suppress(OSError):  # `receive` reports that the process has died.
             self._channel.send_bytes(pickled)
+
+    def receive(self) -> Any:
+        """Wait for the result of the call that `send` has started. The errors are those of `call`."""
+        try:
             result, trace = self._channel.recv()
         except EOFError, OSError:
             raise WorkerDiedError from None
@@ -70,6 +76,12 @@ class LoneWorker:
         except WorkerDiedError:
             return self._child.printed()[-2000:]
         return None
+
+
+def wait_for_any(workers: Iterable[LoneWorker]) -> LoneWorker:
+    """Wait until one of the workers has a result or has died, and return that worker."""
+    by_channel: dict[Any, LoneWorker] = {one._channel: one for one in workers}
+    return by_channel[wait(list(by_channel))[0]]
 
 
 def _serve(preload: str) -> None:

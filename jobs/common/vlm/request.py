@@ -6,7 +6,6 @@ import re
 from dataclasses import dataclass, field
 from typing import Any
 
-from openai import pydantic_function_tool
 from PIL import Image
 from pydantic import BaseModel
 
@@ -116,6 +115,8 @@ def prepare(question: Question[A], settings: Asked) -> Request[A]:
     Raises:
         UserError: there is no such prompt, or a placeholder has no value.
     """
+    from openai import pydantic_function_tool  # The import takes half a second, and many runs use no VLM.
+
     prompts = (SHORT_PROMPTS if settings.short_prompts else {}) | settings.prompts
     text, wording = fill_prompt(question.prompt, question.values, prompts), template(question.prompt, prompts)
     function: dict[str, Any] = dict(pydantic_function_tool(question.answer)["function"])

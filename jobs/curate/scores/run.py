@@ -33,8 +33,9 @@ from nextscale.jobs.common.runtime.ahead import Load, ahead
 from nextscale.jobs.common.runtime.decoding import decoding_threads
 from nextscale.jobs.common.runtime.earlier import Earlier, earlier_rows
 from nextscale.jobs.common.runtime.loaded_models import keep_loaded
+from nextscale.jobs.common.runtime.ray_units import require_gpus
 from nextscale.jobs.common.runtime.unit_progress import count_reused, track
-from nextscale.jobs.common.runtime.units import Unit, _require_gpus, run_units
+from nextscale.jobs.common.runtime.units import Unit, run_units
 from nextscale.jobs.curate.catalogue import (
     CHANGED_OUTCOME,
     in_order,
@@ -98,7 +99,7 @@ def _score(spec: JobSpec[PerRecordSettings], report: Reporter, folder: str, work
     rows = kept.select([name for name in kept.column_names if name not in _NOT_NEEDED]).to_pylist()
     units = plan_units([{"bytes": 0} | row for row in rows], read_shards(folder), None)
     if units:
-        _require_gpus(spec.resources, spec.settings.plugin.target)
+        require_gpus(spec.resources, spec.settings.plugin.target)
     plugin = spec.settings.plugin
     if not plugin.gpus and spec.inference.device == "cuda":
         report.log(f"{plugin.target} runs on CPUs; for GPUs, set its `gpus`")

@@ -30,7 +30,8 @@ from nextscale.jobs.common.charts.sheets import text_sheet
 from nextscale.jobs.common.encoders.memory import worker_bytes
 from nextscale.jobs.common.formats.sequences import lay_out_prompt
 from nextscale.jobs.common.formats.tar_writer import publish_documents
-from nextscale.jobs.common.models.load import load_language_model, load_text
+from nextscale.jobs.common.models.load import load_language_model
+from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.common.runtime.units import Unit, run_units
 from nextscale.jobs.generate.device import choose_device, choose_dtype, job_device
 from nextscale.jobs.generate.generator import sample_seeds

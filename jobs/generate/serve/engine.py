@@ -16,8 +16,8 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.hardware.out_of_memory import OutOfMemoryError
 from nextscale.jobs.common.formats.thoughts import has_thought_tokens
 from nextscale.jobs.common.models.exported import unknown_words
-from nextscale.jobs.common.models.load import load_text
 from nextscale.jobs.common.models.resolve import text_tokenizer_of
+from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.generate import cautions
 from nextscale.jobs.generate.generator import sample_seeds
 from nextscale.jobs.generate.model import Model

@@ -23,7 +23,8 @@ from nextscale.infra.outputs.large_tables import merge_sorted
 from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, Receipt, read_table
 from nextscale.infra.plugins.host import Host, PluginError
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.common.runtime.units import Unit, _require_gpus, run_units
+from nextscale.jobs.common.runtime.ray_units import require_gpus
+from nextscale.jobs.common.runtime.units import Unit, run_units
 from nextscale.jobs.ingest.sources import RECORD_TYPES, AnyRecord
 from nextscale.jobs.ingest.sources.listings.uncounted_records import records_of
 from nextscale.jobs.ingest.sources.readers.plugin_reader import SUFFIX, as_table, sizes
@@ -46,7 +47,7 @@ def run(spec: JobSpec[FetchSettings], report: Reporter) -> Manifest:
     """
     output, source, ((folder,),) = Output(spec.output), spec.settings.source, spec.inputs.values()
     family, shards = spec.asset.partition("/")[0], read_shards(folder)
-    _require_gpus(spec.resources, spec.asset)
+    require_gpus(spec.resources, spec.asset)
     work = partial(_import, output=output, source=source, family=family)
     units = [Unit(shard.name, shard) for shard in shards]
     receipts = run_units(output, units, work, report, spec.resources, noun="shards")

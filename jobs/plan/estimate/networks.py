@@ -19,7 +19,8 @@ from torch import Tensor, nn
 from torch.utils.flop_counter import FlopCounterMode
 
 from nextscale.jobs.common.media.tensors import computing_on
-from nextscale.jobs.common.models.load import load_text, preset_config
+from nextscale.jobs.common.models.load import preset_config
+from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.runtime.batch_runner import ON_CPU, Runner
 from nextscale.jobs.common.runtime.fp16_networks import is_safe_in_fp16

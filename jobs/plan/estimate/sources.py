@@ -31,6 +31,7 @@ from nextscale.jobs.ingest.sources import (
 from nextscale.jobs.ingest.sources.discover import list_shards
 from nextscale.jobs.ingest.sources.settings import FolderSource, Source, _plugins_of, fetch_of, part_of
 from nextscale.jobs.ingest.sources.shards import Shard
+from nextscale.jobs.plan.estimate.known_backbones import load_counting_tokenizer
 from nextscale.jobs.plan.estimate.settings import Records
 
 if TYPE_CHECKING:
@@ -67,10 +68,6 @@ def survey_source(recipe: Recipe, family: Family) -> Survey:
     Raises:
         UserError: the source is empty, cannot be reached, or is a plug-in whose size is not stated.
     """
-    from nextscale.jobs.plan.estimate.network_sizes import (
-        load_counting_tokenizer,  # This import loads torch, which `shorter_sides` does not need.
-    )
-
     if family in recipe.expected:
         return Survey(_apply_shard_sizes(recipe.expected[family], getattr(recipe.sources, family)))
     if getattr(recipe.sources, family) == BASE_FAMILY and BASE_FAMILY in recipe.expected:

@@ -22,8 +22,8 @@ from nextscale.jobs.plan.estimate.inference_loads import (
     max_decode_batch,
     rows_per_image,
 )
+from nextscale.jobs.plan.estimate.known_backbones import known_backbone
 from nextscale.jobs.plan.estimate.loads import Changes, Load, Need, Setup, halves, largest_schedule
-from nextscale.jobs.plan.estimate.network_sizes import known_backbone
 from nextscale.jobs.plan.estimate.networks import semantic_step
 from nextscale.jobs.plan.estimate.reward_memory import estimate_reward_bytes
 from nextscale.jobs.plan.estimate.training_memory import (

@@ -7,15 +7,10 @@ from pathlib import Path
 from nextscale.infra.errors import UserError
 from nextscale.infra.notices import Notice, warn
 from nextscale.jobs.common.models.errors import blame_setting
-from nextscale.jobs.common.models.load import (
-    MOST_PADDED,
-    NAME_A_BACKBONE,
-    load_text,
-    require_markers,
-    sized_config,
-)
+from nextscale.jobs.common.models.load import MOST_PADDED, NAME_A_BACKBONE, require_markers, sized_config
 from nextscale.jobs.common.models.resolve import find_export, text_tokenizer_of
 from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.model.hub import PIN, local_folder
 from nextscale.model.text import has_vocabulary, same_ids

@@ -19,7 +19,8 @@ from nextscale.infra.outputs.document import format_id, parse_id
 from nextscale.infra.outputs.manifest import Manifest, Output, Receipt, read_manifest
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.encoders.memory import worker_bytes
-from nextscale.jobs.common.models.load import load_text, tokenizer_config
+from nextscale.jobs.common.models.load import tokenizer_config
+from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.common.runtime.attempts import close_attempts, new_session
 from nextscale.jobs.common.runtime.units import TRIES_IF_COUNTED, Unit, run_units
 from nextscale.jobs.tokenize.extract.figures import total_figures

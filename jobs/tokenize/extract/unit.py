@@ -12,7 +12,8 @@ from nextscale.infra.outputs.document import Document
 from nextscale.infra.outputs.manifest import Receipt
 from nextscale.jobs.common.formats.curated_tars import Media
 from nextscale.jobs.common.formats.schemas import choose_tokens_schema, with_metadata
-from nextscale.jobs.common.models.load import load_text, load_tokenizer
+from nextscale.jobs.common.models.load import load_tokenizer
+from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.common.runtime.attempts import (
     DEATHS_OF_ONE,
     WORKER_DIED,

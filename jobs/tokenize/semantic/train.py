@@ -27,7 +27,8 @@ from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.charts.sheets import contact_sheet
 from nextscale.jobs.common.encoders.encoder import TrainedOn
 from nextscale.jobs.common.media.tensors import computing_on, mixed_precision, to_images
-from nextscale.jobs.common.models.load import load_text, preset_config, published_folder
+from nextscale.jobs.common.models.load import preset_config, published_folder
+from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.common.training.launching.out_of_memory import for_whole_batch
 from nextscale.jobs.common.training.launching.workers import run_loop
 from nextscale.jobs.common.training.loop import (

@@ -14,9 +14,10 @@ import torch
 
 from nextscale.infra.outputs.manifest import find_manifest
 from nextscale.jobs.common.models.errors import blame_setting
-from nextscale.jobs.common.models.load import NAME_A_BACKBONE, load_text
+from nextscale.jobs.common.models.load import NAME_A_BACKBONE
 from nextscale.jobs.common.models.resolve import find_export
 from nextscale.jobs.common.models.settings import LANGUAGE_MODELS, Model
+from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.train.held_out.prose_record import PROSE, ProseLoss
 from nextscale.model.hub import PIN
 from nextscale.model.transformer.config import TransformerConfig

@@ -17,7 +17,8 @@ from tests.jobs.generate.serve.support import Together
 from nextscale.infra.outputs.document import Document, TextSegment
 from nextscale.jobs.common.formats.schemas import from_row
 from nextscale.jobs.common.formats.sequences import as_dialogue, to_parts
-from nextscale.jobs.common.models.load import load_text, load_tokenizer
+from nextscale.jobs.common.models.load import load_tokenizer
+from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.curate.documents import picture_segment
 from nextscale.jobs.curate.understanding.behaviour import BEHAVIOUR
 from nextscale.jobs.generate.generator import Ask, Generator

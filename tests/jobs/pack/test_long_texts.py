@@ -22,8 +22,8 @@ from nextscale.infra.outputs.manifest import read_table
 from nextscale.infra.outputs.piece_ids import get_curated_id
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.formats.schemas import DocumentTokens, SegmentTokens, from_row
-from nextscale.jobs.common.models.load import load_text
 from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.pack.long_texts import TextCutter, cut_text, load_decoder
 from nextscale.jobs.pack.run import run
 from nextscale.jobs.pack.settings import Packing, PackSettings

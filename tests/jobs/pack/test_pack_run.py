@@ -30,8 +30,9 @@ from nextscale.jobs.common.formats.schemas import (
     read_schedules,
 )
 from nextscale.jobs.common.formats.token_readers import PackReader
-from nextscale.jobs.common.models.load import load_text, transformer_config
+from nextscale.jobs.common.models.load import transformer_config
 from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.pack import plan, regroup, steps, write
 from nextscale.jobs.pack.assign import pack_window

@@ -8,8 +8,9 @@ import torch
 from tests.nextflow_inputs import write_language_model
 from tests.pipelines.workspace.test_nextflow_recipe import IMAGES, SOURCES, fit
 
-from nextscale.jobs.common.models.load import load_language_model, load_text
+from nextscale.jobs.common.models.load import load_language_model
 from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.train.distillation import Teacher
 from nextscale.jobs.train.loader import Batch
 from nextscale.model.scales import square

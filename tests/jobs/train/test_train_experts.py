@@ -18,8 +18,9 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.manifest import Output, read_table
 from nextscale.jobs.common.fingerprints.places import as_compared, find_weights
 from nextscale.jobs.common.models.configuration import with_experts_of
-from nextscale.jobs.common.models.load import load_text, load_transformer, transformer_config
+from nextscale.jobs.common.models.load import load_transformer, transformer_config
 from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.common.training.loop import task_of
 from nextscale.jobs.common.training.process_group import alone
 from nextscale.jobs.common.training.reporting.publish import METRICS, publish_folder

@@ -12,7 +12,8 @@ from tests.jobs.train.test_train_lora import changed, trained, weights
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.common.models.load import load_text, load_transformer
+from nextscale.jobs.common.models.load import load_transformer
+from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.common.training.checkpoints.reading import read_checkpoint
 from nextscale.jobs.common.training.loop import task_of
 from nextscale.jobs.common.training.optimizers.engine import start_engine

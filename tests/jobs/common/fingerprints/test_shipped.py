@@ -17,8 +17,9 @@ from nextscale.jobs.common.fingerprints import shipped_models
 from nextscale.jobs.common.fingerprints.places import content_of, find_weights, is_own_path
 from nextscale.jobs.common.models.exported import read_exported
 from nextscale.jobs.common.models.exporting import write_exported
-from nextscale.jobs.common.models.load import load_text, load_tokenizer, load_transformer
+from nextscale.jobs.common.models.load import load_tokenizer, load_transformer
 from nextscale.jobs.common.models.resolve import exported_with, find_exported
+from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.generate.serve.deployment import Replica
 from nextscale.jobs.generate.serve.order import Order
 from nextscale.jobs.generate.serve.settings import Serving

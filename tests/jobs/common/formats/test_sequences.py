@@ -20,8 +20,9 @@ from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.formats.schemas import DocumentTokens, SegmentTokens
 from nextscale.jobs.common.formats.sequences import as_dialogue, to_parts
 from nextscale.jobs.common.formats.token_readers import PackReader
-from nextscale.jobs.common.models.load import load_text, tokenizer_config, transformer_config
+from nextscale.jobs.common.models.load import tokenizer_config, transformer_config
 from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.ingest.sources.settings import LlavaOneVisionSource
 from nextscale.jobs.pack.run import run as pack
 from nextscale.jobs.pack.settings import Packing, PackSettings

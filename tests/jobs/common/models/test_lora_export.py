@@ -18,10 +18,11 @@ from nextscale.infra.outputs.manifest import Output
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.models.exported import read_exported
 from nextscale.jobs.common.models.exporting import write_exported
-from nextscale.jobs.common.models.load import load_text, load_transformer, new_transformer
+from nextscale.jobs.common.models.load import load_transformer, new_transformer
 from nextscale.jobs.common.models.lora_export import reduce_to_lora
 from nextscale.jobs.common.models.resolve import exported_with, find_exported
 from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.common.training.reporting.publish import publish_folder
 from nextscale.jobs.tokenize.tokenizer import pretrained
 from nextscale.jobs.tokenize.tokenizer.pretrained_names import ImportSettings

@@ -1,4 +1,4 @@
-"""A single unit of work starts no Ray, and is as safe from its worker's death as on Ray."""
+"""A stage with few units starts no Ray, and is as safe from its workers' death as on Ray."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from nextscale.infra.job import Resources
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import Output, Receipt
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.common.runtime import units
+from nextscale.jobs.common.runtime import ray_units, units
 from nextscale.jobs.common.runtime.units import Unit, run_units
 
 # Workers cannot import test modules by name.
@@ -33,11 +33,12 @@ def _without_ray(monkeypatch, forked_python):
         raise RayWasAsked
 
     monkeypatch.setattr(ray, "is_initialized", lambda: False)
-    monkeypatch.setattr(units, "ensure_ray", refuse)
-    monkeypatch.setattr(units, "_IDLE", units._IdleProcess())
+    monkeypatch.setattr(ray_units, "ensure_ray", refuse)
+    monkeypatch.setattr(units, "count_cores", lambda: 2)
+    units.IDLE_CHILDREN.take()
     monkeypatch.delenv("RAY_ADDRESS", raising=False)
     yield
-    units._IDLE.take()
+    units.IDLE_CHILDREN.take()
 
 
 def tell_process(unit):
@@ -74,7 +75,7 @@ def test_a_worker_that_started_ahead_is_used_unless_its_import_failed(tmp_path, 
         assert module == "no_such_module" or module in sys.modules
         return tell_process(unit)
 
-    units._start_ahead(module)
+    units.start_workers_ahead(module, 1)
     assert process_of(tmp_path, check, tries=1) != os.getpid()
 
 
@@ -91,6 +92,37 @@ def test_a_unit_is_tried_again_when_its_worker_dies(tmp_path):
         process_of(tmp_path / "out", die_twice, tries=1)
     process_of(tmp_path / "out", die_twice, tries=2)
     assert (tmp_path / "starts").read_text() == "..."
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(
+    ("options", "workers"),
+    [({}, 2), ({"resources": Resources(workers=1, gpus=0)}, 1), ({"worker_bytes": 2**60}, 1)],
+    ids=["one for each core", "as many as the stage asks for", "as many as fit in memory"],
+)
+def test_several_units_share_a_few_processes_that_load_once_and_survive_a_crash(tmp_path, options, workers):
+    class Crashing(Loading):
+        def __init__(self):
+            with (tmp_path / "loads").open("a") as file:
+                file.write(".")
+
+        def __call__(self, unit):
+            if unit.payload and not (tmp_path / "crashed").exists():
+                (tmp_path / "crashed").touch()
+                os.kill(os.getpid(), signal.SIGKILL)
+            return tell_process(unit)
+
+    for name, crashing in (("calm", None), ("crash", 2)):
+        some = [Unit(str(number), number == crashing) for number in range(6)]
+        receipts = run_units(Output(str(tmp_path / name)), some, Crashing, SilentReporter(), **options)
+        assert [one.unit for one in receipts] == [one.name for one in some]
+        if crashing is None:
+            assert (
+                len({one.counts.total for one in receipts})
+                == len((tmp_path / "loads").read_text())
+                == workers
+            )
+    assert (tmp_path / "crashed").exists()
 
 
 @pytest.mark.parametrize(
@@ -110,14 +142,19 @@ def test_a_worker_that_cannot_start_says_why_at_once(tmp_path, monkeypatch):
         process_of(tmp_path, tell_process, tries=units.TRIES_IF_COUNTED)
 
 
-@pytest.mark.parametrize("case", ["two units", "a GPU", "a cluster"])
+@pytest.mark.parametrize("case", ["many units", "a GPU", "a cluster"])
 def test_anything_else_goes_to_ray_and_ends_the_waiting_worker(tmp_path, monkeypatch, case):
     waiting = process_of(tmp_path / "first", tell_process)
     if case == "a cluster":
         monkeypatch.setenv("RAY_ADDRESS", "auto")
     resources = Resources(gpus=1 if case == "a GPU" else 0)
     with pytest.raises(RayWasAsked):
-        process_of(tmp_path, tell_process, 1 + (case == "two units"), resources=resources)
+        process_of(
+            tmp_path,
+            tell_process,
+            1 + units.MAX_UNITS_WITHOUT_RAY * (case == "many units"),
+            resources=resources,
+        )
     wait_for_exit([waiting], "the idle worker")
 
 

@@ -28,7 +28,8 @@ from nextscale.infra.launching.pool_access import release_idle_actors
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import Output, Receipt
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.common.runtime.units import TRIES, TRIES_IF_COUNTED, Unit, run_units, workers_on
+from nextscale.jobs.common.runtime.ray_units import workers_on
+from nextscale.jobs.common.runtime.units import TRIES, TRIES_IF_COUNTED, Unit, run_units
 
 # Workers cannot import test modules by name.
 cloudpickle.register_pickle_by_value(sys.modules[__name__])
@@ -132,7 +133,7 @@ def stage(folder: Path, label: str, *payloads: int, workers: int = 1) -> set[int
 
 def living_actors() -> int:
     actors = ray._private.state.actors().values()
-    return sum(one["ActorClassName"] == "_StageActor" and one["State"] != "DEAD" for one in actors)
+    return sum(one["ActorClassName"] == "StageActor" and one["State"] != "DEAD" for one in actors)
 
 
 def test_the_next_stage_gets_the_same_process_but_not_what_it_had_loaded(tmp_path: Path) -> None:

@@ -16,7 +16,7 @@ from nextscale.infra.files.storage import file_info
 from nextscale.infra.outputs.document import Document, TextSegment
 from nextscale.jobs.common.formats.schemas import from_row
 from nextscale.jobs.common.formats.sequences import as_dialogue
-from nextscale.jobs.common.models.load import load_text
+from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.ingest.sources import Turn
 from nextscale.jobs.ingest.sources.discover import list_shards

@@ -12,13 +12,13 @@ from transformers import LlamaConfig, LlamaForCausalLM, PreTrainedTokenizerFast
 from nextscale.infra.errors import UserError
 from nextscale.jobs.common.fingerprints.places import find_weights
 from nextscale.jobs.common.models.load import (
-    load_text,
     load_tokenizer,
     load_transformer,
     new_transformer,
     transformer_config,
 )
 from nextscale.jobs.common.models.settings import Model
+from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.plan.preflight.transformer import check_transformer
 from nextscale.model.text import BUILTIN_FILE, END_TOKEN
 from nextscale.model.tokenizer import TokenizerConfig
