@@ -44,7 +44,6 @@ IMPORTED = (
     "boto3",
     "cv2",
     "dagster",
-    "datasketch",
     "diffusers.models.autoencoders",
     "fastapi",
     "grpc",

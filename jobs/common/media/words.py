@@ -8,7 +8,7 @@ character.
 from __future__ import annotations
 
 import unicodedata
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 
 import regex
 
@@ -30,25 +30,26 @@ Each entry has a pattern for a phrase's first or last character, the assertion t
 the assertion to put after it.
 """
 
-_WORD = regex.compile(rf"{_ALONE}\p{{M}}*\p{{P}}*|(?:(?!{_ALONE})\S)+", regex.V1)
+_WORD = regex.compile(rf"{_ALONE}\p{{M}}*\p{{P}}*|[\S--{_ALONE}]+", regex.V1)
 _STANDS_ALONE = regex.compile(_ALONE, regex.V1)
+_PLAIN_BYTES = bytes([*range(0x1C), *range(0x20, 0x80)])
+_NEEDS_RULES = regex.compile(rf"[{_ALONE}\x1c-\x1f]", regex.V1)
+"""The characters at which `str.split` and `_WORD` disagree. Only Python takes 1C to 1F for white space."""
 
 _SYLLABLE = regex.compile(rf"[{_ALONE}{_KATAKANA}\p{{Hangul}}]", regex.V1)
 
-_SPELLINGS = str.maketrans(
-    {
-        **dict.fromkeys("\N{RIGHT SINGLE QUOTATION MARK}\N{MODIFIER LETTER APOSTROPHE}", "'"),
-        **dict.fromkeys("\N{HYPHEN}\N{NON-BREAKING HYPHEN}", "-"),
-        **dict.fromkeys(
-            "\N{SOFT HYPHEN}\N{ZERO WIDTH SPACE}\N{WORD JOINER}\N{ZERO WIDTH NO-BREAK SPACE}", None
-        ),
-    }
-)
+_SPELLINGS = {
+    **dict.fromkeys("\N{RIGHT SINGLE QUOTATION MARK}\N{MODIFIER LETTER APOSTROPHE}", "'"),
+    **dict.fromkeys("\N{HYPHEN}\N{NON-BREAKING HYPHEN}", "-"),
+    **dict.fromkeys("\N{SOFT HYPHEN}\N{ZERO WIDTH SPACE}\N{WORD JOINER}\N{ZERO WIDTH NO-BREAK SPACE}", ""),
+}
 
 
 def words(text: str) -> list[str]:
     """Split text at whitespace, keeping punctuation. In scripts without spaces, each character is a word."""
-    found: list[str] = _WORD.findall(text)
+    # Looking up a character's script is slow, so ASCII is removed first.
+    others = text.encode(errors="surrogatepass").translate(None, _PLAIN_BYTES).decode(errors="surrogatepass")
+    found: list[str] = _WORD.findall(text) if _NEEDS_RULES.search(others) else text.split()
     return found
 
 
@@ -64,8 +65,28 @@ def letters(text: str) -> int:
 
 def fold(text: str) -> str:
     """Normalise a text for comparison: its case, width, spaces, hyphens, apostrophes and accent encoding."""
-    folded = unicodedata.normalize("NFKC", text.translate(_SPELLINGS)).casefold()
-    return " ".join(unicodedata.normalize("NFKC", folded).translate(_SPELLINGS).split())
+    return " ".join(_normalise(text).split())
+
+
+def fold_each(found: Sequence[str]) -> list[str]:
+    """Apply `fold` to each of the words of a text, in one pass over the text."""
+    # Normalisation neither changes a line feed nor produces one, and joins no characters across it.
+    joined = _normalise("\n".join(found))
+    folded = joined.split("\n") if found else []
+    # Some characters become several with a space, such as a spacing accent.
+    return folded if folded == joined.split() else [" ".join(word.split()) for word in folded]
+
+
+def _normalise(text: str) -> str:
+    folded = unicodedata.normalize("NFKC", _respell(text)).casefold()
+    return _respell(unicodedata.normalize("NFKC", folded))
+
+
+def _respell(text: str) -> str:
+    # `str.translate` would look up every character in a dictionary.
+    for spelling, usual in _SPELLINGS.items():
+        text = text.replace(spelling, usual)
+    return text
 
 
 def whole_words(phrases: Iterable[str]) -> regex.Pattern[str]:

@@ -13,12 +13,20 @@ from nextscale.jobs.curate.redaction.settings import Redaction
 
 def redact(text: str, settings: Redaction | None) -> str:
     """Replace the e-mail addresses and phone numbers in a text with the configured placeholders."""
-    if settings and settings.email:
-        text = _remove_logins(text)
-        text = _replace_spans(text, find_emails(text), settings.email)
+    return _redact_and_count(text, settings)[0]
+
+
+def _redact_and_count(text: str, settings: Redaction | None) -> tuple[str, int]:
+    """Return a redacted text, and the number of e-mail addresses that were replaced."""
+    addresses: list[Span] = []
+    if settings and settings.email and (addresses := list(find_emails(text))):
+        # What seems to be an address may be a URL's login, as in `https://me:pw@host.org`.
+        if "://" in text and (public := remove_url_secrets(text)) != text:
+            text, addresses = public, list(find_emails(public))
+        text = _replace_spans(text, addresses, settings.email)
     if settings and settings.phone:
         text = _replace_spans(text, find_phones(text, settings.regions), settings.phone)
-    return text
+    return text, len(addresses)
 
 
 def redact_documents(
@@ -29,30 +37,21 @@ def redact_documents(
     A document that loses e-mail addresses gets their number in its metadata.
     """
     for document, media in documents:
-        if settings is not None:
-            texts = (one.text for one in document.segments if isinstance(one, TextSegment))
-            found = count_addresses(texts, settings)
-            segments = tuple(
-                one.model_copy(update={"text": redact(one.text, settings)})
-                if isinstance(one, TextSegment)
-                else one
-                for one in document.segments
-            )
+        segments, found = list(document.segments), 0
+        for number, one in enumerate(segments):
+            if isinstance(one, TextSegment):
+                text, addresses = _redact_and_count(one.text, settings)
+                segments[number] = one if text == one.text else one.model_copy(update={"text": text})
+                found += addresses
+        if found or tuple(segments) != document.segments:
             metadata = document.metadata | ({REDACTED: found} if found else {})
-            document = document.model_copy(update={"segments": segments, "metadata": metadata})
+            document = document.model_copy(update={"segments": tuple(segments), "metadata": metadata})
         yield document, media
 
 
 def count_addresses(texts: Iterable[str], settings: Redaction | None) -> int:
     """Count the e-mail addresses that `redact` replaces in some texts."""
-    if not (settings and settings.email):
-        return 0
-    return sum(1 for text in texts for _ in find_emails(_remove_logins(text)))
-
-
-def _remove_logins(text: str) -> str:
-    """Remove the secrets of a text's URLs if it seems to have an address, as in `https://me:pw@host.org`."""
-    return remove_url_secrets(text) if "://" in text and any(find_emails(text)) else text
+    return sum(_redact_and_count(text, settings)[1] for text in texts)
 
 
 def count_personal(texts: Sequence[str], regions: Sequence[str]) -> list[int]:

@@ -6,6 +6,7 @@ backtracks. libphonenumber only validates candidates of bounded length, and neve
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator, Sequence
 
 import phonenumbers
@@ -41,7 +42,8 @@ _CODE = regex.compile(
     regex.IGNORECASE,
 )
 """The pattern that matches at the start of something that looks like an address, but is code."""
-_HAS_AT = regex.compile(f"{_AT}|{_IN_URL}", regex.IGNORECASE)
+_HAS_AT = re.compile(r"[@＠%&\[({<](?:(?<=[@＠])|(?<=%)40|(?<=&)[#cC]|[aA][tT][\])}>])")
+"""The pattern that finds a part of every `_AT` and `_IN_URL`. `re` skips quickly to its first character."""
 
 _DASH = r"\-‐-―−－"
 _GAP = rf"(?:\p{{Zs}}?[{_DASH}/]\p{{Zs}}?|[.\p{{Zs}}]|\p{{Zs}}?[(（]|[)）][{_DASH}\p{{Zs}}]?)"

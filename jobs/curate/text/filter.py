@@ -7,12 +7,11 @@ kept.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping
+from collections.abc import Mapping
 from typing import Any
 
 import numpy as np
 import pyarrow as pa
-from datasketch import MinHashLSH
 
 from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.outputs.manifest import Manifest, Output
@@ -26,15 +25,12 @@ from nextscale.jobs.curate.scores.settings import Bounds
 from nextscale.jobs.curate.show import by_reason, show
 from nextscale.jobs.curate.stages import publish_decided
 from nextscale.jobs.curate.text.dialogue_copies import SENTENCES, compare_answers, select_own_sentences
+from nextscale.jobs.curate.text.minhash import compute_minhash, estimate_similarity, find_near_duplicates
 from nextscale.jobs.curate.text.rules import RULES
-from nextscale.jobs.curate.text.score import PERMUTATIONS, compute_minhash, read_signature
 from nextscale.jobs.curate.text.settings import TextDuplicates, TextFilters, TextFilterSettings
 
 SHEET_TEXTS = 4
 """The number of text excerpts that the preview shows for each rejection reason."""
-
-_LSH_RECALL = 0.99
-"""The target recall of MinHash LSH: the fraction of pairs at the similarity threshold that it proposes."""
 
 
 def run(spec: JobSpec[TextFilterSettings], report: Reporter) -> Manifest:
@@ -68,7 +64,7 @@ def decide(
         return exact_duplicates([checksums[row] for row in rows])
 
     def same_words(rows: list[int]) -> list[int | None]:
-        return _near_duplicates([signatures[row] for row in rows], duplicates.min_similarity)
+        return find_near_duplicates([signatures[row] for row in rows], duplicates.min_similarity)
 
     sentences: list[Any] = (
         scores[SENTENCES].to_pylist() if SENTENCES in scores.column_names else [None] * len(ids)
@@ -77,12 +73,12 @@ def decide(
     def same_dialogue(rows: list[int]) -> list[int | None]:
         def is_copy(first: int, second: int) -> bool:
             one, other = rows[first], rows[second]
-            whole = read_signature(signatures[one]).jaccard(read_signature(signatures[other]))
+            whole = estimate_similarity(signatures[one], signatures[other])
             answers = compare_answers(sentences[one], sentences[other])
             return bool(min(whole, answers) >= duplicates.min_similarity)
 
         own = select_own_sentences([sentences[row] for row in rows])
-        return _near_duplicates(list(map(compute_minhash, own)), duplicates.min_similarity, is_copy)
+        return find_near_duplicates(list(map(compute_minhash, own)), duplicates.min_similarity, is_copy)
 
     firsts: dict[int, int] = {}
     for reason, find, among in (
@@ -99,31 +95,3 @@ def decide(
         ids[firsts.get(firsts[row], firsts[row])] if row in firsts else None for row in range(len(ids))
     ]
     return set_column(reject(scores, reasons, details), "duplicate_of", duplicate_of, pa.uint64())
-
-
-def _near_duplicates(
-    stored: list[bytes], min_similarity: float, confirm: Callable[[int, int], bool] = lambda *_: True
-) -> list[int | None]:
-    """Return, for each MinHash signature, the first earlier kept text that is similar enough, or None.
-
-    The LSH buckets only propose pairs: nearly all pairs at the threshold, and even more above it. The Jaccard
-    estimate from the whole signature decides, unless `confirm` refuses the pair with these two indices.
-    """
-    if min_similarity >= 1.0:
-        return [None] * len(stored)
-    # With b bands of r hashes, texts of similarity s share a band with probability 1 - (1 - s**r)**b. Use the
-    # longest bands for which nearly all pairs at the threshold still share a band.
-    lengths = range(1, PERMUTATIONS // 2 + 1)
-    enough = (r for r in lengths if 1 - (1 - min_similarity**r) ** (PERMUTATIONS // r) >= _LSH_RECALL)
-    longest = max(enough, default=1)
-    index = MinHashLSH(num_perm=PERMUTATIONS, params=(PERMUTATIONS // longest, longest))
-    signatures = [read_signature(data) for data in stored]
-    found: list[int | None] = []
-    for number, signature in enumerate(signatures):
-        near = sorted(int(key) for key in index.query(signature))
-        similar = (n for n in near if signature.jaccard(signatures[n]) >= min_similarity)
-        match = next((n for n in similar if confirm(n, number)), None)
-        found.append(match)
-        if match is None:
-            index.insert(str(number), signature)
-    return found

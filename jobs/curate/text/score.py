@@ -10,23 +10,21 @@ from __future__ import annotations
 import hashlib
 import json
 from collections import Counter
-from functools import cache
-from itertools import pairwise
+from itertools import filterfalse, pairwise, repeat
 from typing import Any, Final
 
-import numpy as np
 import pyarrow as pa
-from datasketch import MinHash
 
 from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.outputs.catalogue import MEASURED_FIELDS, count_rows
 from nextscale.infra.outputs.document import sample_id
 from nextscale.infra.outputs.manifest import Manifest
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.common.media.words import fold, stands_alone, words
+from nextscale.jobs.common.media.words import fold_each, stands_alone, words
 from nextscale.jobs.curate.catalogue import kept_rows
 from nextscale.jobs.curate.stages import SUFFIX, Measures, measure
 from nextscale.jobs.curate.text.dialogue_copies import SENTENCES, hash_sentences
+from nextscale.jobs.curate.text.minhash import compute_minhash
 from nextscale.jobs.curate.text.settings import TextScoreSettings
 from nextscale.jobs.ingest.sources import ChatRecord, TextRecord
 from nextscale.jobs.ingest.sources.read import read_texts
@@ -49,7 +47,7 @@ SCORES_SCHEMA = pa.schema(
         ("ellipsis_lines", pa.float64()),
         ("repeated_lines", pa.float64()),
         ("top_phrase", pa.float64()),  # fraction of characters in the most frequent word pair, if repeated
-        ("signature", pa.binary()),  # MinHash: PERMUTATIONS little-endian uint32
+        ("signature", pa.binary()),  # see `compute_minhash`
     ]
 )
 """The schema of the text measures, one row per record. `reason` is set only if the source reports one."""
@@ -59,13 +57,7 @@ _DIALOGUE_FIELDS = (pa.field("turns", pa.int64()), pa.field(SENTENCES, pa.binary
 
 OPENING_CHARACTERS = 120
 
-PERMUTATIONS = 128
-"""The number of hashes in a MinHash signature, which estimates similarities to within about 0.04."""
-
 SHINGLE_WORDS = 5
-
-_SCHEME = "affine32"
-"""The name of the datasketch hashing scheme, a family of 32-bit hashes."""
 
 _STOP_WORDS = frozenset({"the", "be", "to", "of", "and", "that", "have", "with", "is", "are", "a", "in"})
 _STOP_PHRASES = (
@@ -147,58 +139,41 @@ def measure_text(text: str) -> dict[str, Any]:
 
     The statistics of an empty text are 0.
     """
+    # Built-in functions are mapped over the words, because a step in Python for each word is far slower.
     found = words(text)
-    lines = [line.strip() for line in text.splitlines() if line.strip()]
+    lowered = list(map(str.casefold, found))
+    lines = list(filter(None, map(str.strip, text.splitlines())))
     count, line_count = max(1, len(found)), max(1, len(lines))
-    symbols = text.count("#") + sum(text.count(mark) for mark in _ELLIPSES)
+    symbols = text.count("#") + sum(map(text.count, _ELLIPSES))
+    alone = list(filter(stands_alone, filterfalse(str.isascii, found)))
+    letterless = sum(not any(map(str.isalpha, word)) for word in filterfalse(str.isalpha, found))
     return {
         "characters": len(text),
         "words": len(found),
-        "word_length": sum(_USUAL_LENGTH if stands_alone(word) else len(word) for word in found) / count,
+        "word_length": (len("".join(found)) - len("".join(alone)) + _USUAL_LENGTH * len(alone)) / count,
         "symbols": symbols / count,
-        "alphabetic": sum(any(c.isalpha() for c in word) for word in found) / count,
-        "stop_words": len(_STOP_WORDS & {word.casefold().strip(".,;:!?") for word in found})
-        + sum(phrase in text for phrase in _STOP_PHRASES),
-        "bullet_lines": sum(line.startswith(_BULLETS) for line in lines) / line_count,
-        "ellipsis_lines": sum(line.endswith(_ELLIPSES) for line in lines) / line_count,
+        "alphabetic": (len(found) - letterless) / count,
+        "stop_words": len(_STOP_WORDS.intersection(map(str.strip, lowered, repeat(".,;:!?"))))
+        + sum(map(text.__contains__, _STOP_PHRASES)),
+        "bullet_lines": sum(map(str.startswith, lines, repeat(_BULLETS))) / line_count,
+        "ellipsis_lines": sum(map(str.endswith, lines, repeat(_ELLIPSES))) / line_count,
         "repeated_lines": (len(lines) - len(set(lines))) / line_count,
-        "top_phrase": _top_phrase(found, len(text)),
+        "top_phrase": _top_phrase(lowered, len(text)),
         "signature": _signature(found),
     }
 
 
-def read_signature(data: bytes) -> MinHash:
-    """Rebuild a `MinHash` object from a stored signature."""
-    values = np.frombuffer(data, "<u4").astype(np.uint32)
-    return MinHash(PERMUTATIONS, hashvalues=values, permutations=_permutations(), scheme=_SCHEME)
-
-
-@cache
-def _permutations() -> Any:
-    """Return the shared MinHash permutations. Generating them takes as long as hashing a short text."""
-    return MinHash(PERMUTATIONS, scheme=_SCHEME).permutations
-
-
-def _top_phrase(found: list[str], characters: int) -> float:
+def _top_phrase(lowered: list[str], characters: int) -> float:
     """Return the fraction of characters in all occurrences of the most frequent word pair, as in Gopher."""
-    pairs = Counter(pairwise(word.casefold() for word in found))
-    if not pairs:
+    pairs = Counter(pairwise(lowered))
+    if (number := max(pairs.values(), default=0)) < 2:
         return 0.0
-    (first, second), number = min(pairs.items(), key=lambda item: (-item[1], item[0]))
-    length = len(first) + len(second) + (0 if stands_alone(first) else 1)
-    return number * length / characters if number > 1 else 0.0
+    first, second = min(pair for pair, occurrences in pairs.items() if occurrences == number)
+    return number * (len(first) + len(second) + (0 if stands_alone(first) else 1)) / characters
 
 
 def _signature(found: list[str]) -> bytes:
     """Return the MinHash signature of a text's word 5-grams, ignoring case and surrounding punctuation."""
-    plain = [fold(word).strip(_PUNCTUATION) for word in found]
-    runs = {" ".join(plain[n : n + SHINGLE_WORDS]) for n in range(max(1, len(plain) - SHINGLE_WORDS + 1))}
-    return compute_minhash([run.encode() for run in sorted(runs)])
-
-
-def compute_minhash(items: list[bytes]) -> bytes:
-    """Return the MinHash signature of a set of items, in the form that `read_signature` reads."""
-    hashes = MinHash(PERMUTATIONS, permutations=_permutations(), scheme=_SCHEME)
-    hashes.update_batch(items)
-    values: bytes = hashes.hashvalues.astype("<u4").tobytes()
-    return values
+    plain = list(map(str.encode, map(str.strip, fold_each(found), repeat(_PUNCTUATION))))
+    runs = zip(*(plain[n:] for n in range(SHINGLE_WORDS)), strict=False)
+    return compute_minhash(map(b" ".join, runs if len(plain) >= SHINGLE_WORDS else [plain]))

@@ -13,7 +13,7 @@ import pyarrow as pa
 
 from nextscale.jobs.curate.catalogue import reject, set_column
 from nextscale.jobs.curate.rules import judge
-from nextscale.jobs.curate.text.filter import _near_duplicates
+from nextscale.jobs.curate.text.minhash import find_near_duplicates
 from nextscale.jobs.curate.web.images import Row, judge_images, list_kept, number_groups
 from nextscale.jobs.curate.web.rules import RULES
 from nextscale.jobs.curate.web.settings import PageFilterSettings
@@ -25,7 +25,7 @@ def decide(pages: pa.Table, settings: PageFilterSettings) -> tuple[pa.Table, lis
     """Set the pages' `status`, `reason`, `detail` and `duplicate_of`. Also return their judged images."""
     # At a similarity of 1, the search would not even group equal texts.
     similarity = min(settings.duplicates.min_similarity, 0.999)
-    groups = number_groups(_near_duplicates(pages["signature"].to_pylist(), similarity))
+    groups = number_groups(find_near_duplicates(pages["signature"].to_pylist(), similarity))
     images = judge_images(pages, groups, settings.images)
     reasons, details = judge(pages, RULES, settings.filters, settings.scores)
     for row, own in enumerate(images):

@@ -11,11 +11,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from nextscale.jobs.curate.text.filter import decide
+from nextscale.jobs.curate.text.minhash import estimate_similarity
 from nextscale.jobs.curate.text.score import (
     SCORES_SCHEMA,
     SHINGLE_WORDS,
     measure_text,
-    read_signature,
     score_row,
 )
 from nextscale.jobs.curate.text.settings import TextDuplicates, TextFilters
@@ -147,13 +147,13 @@ def test_signatures_estimate_the_similarity_of_runs_of_words(seed: int, changes:
     other = list(words)
     for _ in range(changes):
         other[rng.randrange(len(other))] = f"x{rng.randrange(5000)}"
-    one, two = (read_signature(measure_text(" ".join(w))["signature"]) for w in (words, other))
+    one, two = (measure_text(" ".join(w))["signature"] for w in (words, other))
     sets = [
         {tuple(w[n : n + SHINGLE_WORDS]) for n in range(len(w) - SHINGLE_WORDS + 1)} for w in (words, other)
     ]
     exact = len(sets[0] & sets[1]) / len(sets[0] | sets[1])
     # 128 hashes: a standard deviation of at most 0.045; five of them are never seen in so few examples.
-    assert abs(one.jaccard(two) - exact) < 5 * 0.045
+    assert abs(estimate_similarity(one, two) - exact) < 5 * 0.045
 
 
 @settings(max_examples=100, deadline=None)
@@ -181,14 +181,14 @@ def test_near_duplicates_at_the_limit_are_found() -> None:
         texts.append(" ".join(words))
     scored = scores(texts)
     table = decide(scored, OPEN, TextDuplicates(min_similarity=similarity))
-    signatures = [read_signature(data) for data in scored["signature"].to_pylist()]
+    signatures = scored["signature"].to_pylist()
     kept: list[int] = []
     for number, signature in enumerate(signatures):
-        if all(signature.jaccard(signatures[other]) < similarity for other in kept):
+        if all(estimate_similarity(signature, signatures[other]) < similarity for other in kept):
             kept.append(number)
     found = {n for n, reason in enumerate(table["reason"].to_pylist()) if reason == "near_duplicate"}
     expected = set(range(len(texts))) - set(kept)
-    near = [n for n in expected if signatures[n].jaccard(signatures[n - 1]) < similarity + 0.06]
+    near = [n for n in expected if estimate_similarity(signatures[n], signatures[n - 1]) < similarity + 0.06]
     assert len(near) >= 40, "many lie at the limit"
     assert found <= expected
     assert len(found) >= 0.99 * len(expected)

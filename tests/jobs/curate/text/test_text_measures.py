@@ -1,0 +1,117 @@
+"""The measures of whole texts and columns equal those of a plain reference, which works word by word."""
+
+from __future__ import annotations
+
+import random
+import sys
+import unicodedata
+from collections import Counter
+from itertools import pairwise
+from typing import Any
+
+import pytest
+import regex
+from datasketch import MinHash, MinHashLSH
+
+from nextscale.jobs.common.media.words import fold, fold_each, words
+from nextscale.jobs.curate.text.minhash import compute_minhash, find_near_duplicates
+from nextscale.jobs.curate.text.score import measure_text
+
+ALONE = r"[\p{Han}\p{Hiragana}\p{Bopomofo}\p{Yi}\p{Line_Break=Complex_Context}]"
+WORD = regex.compile(rf"{ALONE}\p{{M}}*\p{{P}}*|(?:(?!{ALONE})\S)+", regex.V1)
+SPELLINGS = str.maketrans("\u2019\u02bc\u2010\u2011", "''--", "\xad\u200b\u2060\ufeff")
+STOP_WORDS = {"the", "be", "to", "of", "and", "that", "have", "with", "is", "are", "a", "in"}
+
+ASCII = [
+    "The",
+    "the",
+    "of",
+    "OF.",
+    "(cat)",
+    "x1",
+    "42",
+    "...",
+    "#",
+    "-",
+    "*",
+    " ",
+    " ",
+    " ",
+    "\n",
+    "\r\n",
+    "\t",
+]
+ACCENTS = [*"éßİŉΣς\u0301\xa8\ufb01\uff21\u2019\u2011\xad\u200b\xa0\x85\u2028…•²\ufdfa", "한", "\u1161"]
+SPACELESS = [*"的中文。「のカ\u3000\x1c\x1f\u02ea\U00020000", "ที่"]
+
+
+def fold_plainly(text: str) -> str:
+    folded = unicodedata.normalize("NFKC", text.translate(SPELLINGS)).casefold()
+    return " ".join(unicodedata.normalize("NFKC", folded).translate(SPELLINGS).split())
+
+
+def hash_plainly(items: list[bytes]) -> MinHash:
+    signature = MinHash(128, scheme="affine32")
+    signature.update_batch(items)
+    return signature
+
+
+def measure_plainly(text: str) -> dict[str, Any]:
+    found = WORD.findall(text)
+    lines = [line.strip() for line in text.splitlines() if line.strip()]
+    count, line_count = max(1, len(found)), max(1, len(lines))
+    pairs = Counter(pairwise(word.casefold() for word in found))
+    (first, second), times = min(pairs.items(), key=lambda one: (-one[1], one[0]), default=(("", ""), 0))
+    phrase = first + ("" if regex.match(ALONE, first) else " ") + second
+    plain = [fold_plainly(word).strip(".,;:!?\"'()[]。、「」『』《》") for word in found]
+    runs = [" ".join(plain[n : n + 5]).encode() for n in range(max(1, len(plain) - 4))]
+    return {
+        "characters": len(text),
+        "words": len(found),
+        "word_length": sum(5 if regex.match(ALONE, word) else len(word) for word in found) / count,
+        "symbols": (text.count("#") + text.count("...") + text.count("…")) / count,
+        "alphabetic": sum(any(c.isalpha() for c in word) for word in found) / count,
+        "stop_words": len(STOP_WORDS & {word.casefold().strip(".,;:!?") for word in found})
+        + sum(one in text for one in ("的", "の", "ที่")),
+        "bullet_lines": sum(line[0] in "-*•" for line in lines) / line_count,
+        "ellipsis_lines": sum(line.endswith(("...", "…")) for line in lines) / line_count,
+        "repeated_lines": (len(lines) - len(set(lines))) / line_count,
+        "top_phrase": times * len(phrase) / len(text) if times > 1 else 0.0,
+        "signature": hash_plainly(runs).hashvalues.astype("<u4").tobytes(),
+    }
+
+
+@pytest.mark.parametrize("pieces", [ASCII, ASCII + ACCENTS, ASCII + ACCENTS + SPACELESS])
+def test_measures_equal_the_reference(pieces: list[str]) -> None:
+    rng = random.Random(0)
+    for length in (*range(20), *rng.choices(range(200), k=80), 12_000):
+        text = "".join(rng.choices(pieces, k=length))
+        assert measure_text(text) == measure_plainly(text), ascii(text)
+        assert fold(text) == fold_plainly(text)
+    assert measure_text(text[:6000])["signature"] != measure_plainly(text)["signature"]
+
+
+@pytest.mark.integration
+def test_every_character_is_split_and_folded_as_in_the_reference() -> None:
+    for character in map(chr, range(sys.maxunicode + 1)):
+        if unicodedata.category(character) not in ("Cn", "Co"):
+            found = words(text := f"a{character}b {character} e")
+            assert found == WORD.findall(text), ascii(text)
+            assert fold_each(found) == list(map(fold_plainly, found)), ascii(text)
+
+
+@pytest.mark.parametrize(("similarity", "bands", "length"), [(0.8, 21, 6), (0.5, 42, 3)])
+def test_near_duplicates_equal_those_of_a_plain_index(similarity: float, bands: int, length: int) -> None:
+    rng = random.Random(1)
+    starts = (rng.randrange(600) for _ in range(120))
+    sets = [[b"%d" % item for item in range(start, start + 60)] for start in starts]
+    index, signatures = MinHashLSH(num_perm=128, params=(bands, length)), list(map(hash_plainly, sets))
+    expected: list[int | None] = []
+    for row, one in enumerate(signatures):
+        similar = (n for n in index.query(one) if one.jaccard(signatures[n]) >= similarity)
+        expected.append(min(similar, default=None))
+        if expected[-1] is None:
+            index.insert(row, one)
+    assert 10 < expected.count(None) < 110
+    assert find_near_duplicates(list(map(compute_minhash, sets)), similarity) == expected
+    assert find_near_duplicates([], similarity) == []
