@@ -99,6 +99,8 @@ class Measures[R: AnyRecord]:
     """Further columns, which are stored only if some row has a value. Other outputs then keep their bytes."""
     find_earlier: Callable[[R, int], list[Row] | None] = lambda _record, _key: None
     """A function that returns a record's rows in an earlier output, given its `hash_record`, or else None."""
+    split_shard: Callable[[Shard], Iterable[Shard]] = lambda shard: (shard,)
+    """A function that splits a listed shard into the shards that this stage and later stages work on."""
 
     @property
     def full_schema(self) -> pa.Schema:
@@ -122,20 +124,21 @@ def measure(
     """
     output = Output(spec.output)
     ((folder,),) = spec.inputs.values()
-    shards = read_shards(folder)
+    shards = [piece for shard in read_shards(folder) for piece in measures.split_shard(shard)]
     takedowns = storage.sha256(spec.forgotten) if spec.forgotten and spec.cache else ""
     images = ForgottenImages(read_signatures(spec.forgotten)) if spec.forgotten else None
     measured = earlier_row_ranges(spec.earlier, is_cheap=measures.record is Record)
     measures = replace(measures, find_earlier=partial(_find_earlier, measured, images))
     if images:
         measures = replace(measures, row=partial(_measure_unless_forgotten, measures, images))
-    units = [Unit(shard.name, shard, max(1, shard.records)) for shard in shards]
+    is_counted = all(shard.records for shard in shards)
+    units = [Unit(shard.name, shard, shard.records if is_counted else 1) for shard in shards]
     session = new_session()
     work = once(spec, partial(measure_shard, output=output, measures=measures, session=session))
     if spec.cache:
         unchanged = UnchangedFiles(spec, measures.record, measures.full_schema, takedowns, images)
         work = partial(_update_shard, output, measures, session, unchanged, work)
-    counted = noun if all(shard.records for shard in shards) else "shards"
+    counted = noun if is_counted else "shards"
     receipts = run_units(output, units, work, report, spec.resources, noun=counted, tries=TRIES_IF_COUNTED)
     close_attempts(output, report)
     files = [file for receipt in receipts for file in receipt.files]

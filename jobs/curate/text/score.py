@@ -27,6 +27,7 @@ from nextscale.jobs.curate.text.dialogue_copies import SENTENCES, hash_sentences
 from nextscale.jobs.curate.text.minhash import compute_minhash
 from nextscale.jobs.curate.text.settings import TextScoreSettings
 from nextscale.jobs.ingest.sources import ChatRecord, TextRecord
+from nextscale.jobs.ingest.sources.large_files import split_large_file
 from nextscale.jobs.ingest.sources.read import read_texts
 
 FAMILY: Final = "text"
@@ -94,6 +95,7 @@ def measures(settings: TextScoreSettings) -> Measures[TextRecord]:
         lambda shard: read_texts(settings.source, shard, settings.max_bytes),
         lambda record, shard: score_row(record, shard.name, shard.part),
         SCORES_SCHEMA,
+        split_shard=lambda shard: split_large_file(settings.source, shard, settings.max_bytes),
         optional=_DIALOGUE_FIELDS,
     )
 

@@ -76,6 +76,7 @@ def iter_table(
     others: bool = True,
     with_bytes: bool = True,
     by_line: bool = False,
+    offset: int = 0,
     max_row_bytes: int = MAX_ELEMENT_BYTES,
     opener: Opener | None = None,
 ) -> Iterator[TableRow]:
@@ -91,6 +92,7 @@ def iter_table(
         others: whether the other columns of such a file are needed too.
         with_bytes: whether the binary values of a Parquet file are needed. They are most of its size.
         by_line: whether the position of a JSON row is its index, counting empty lines, and not its offset.
+        offset: with `by_line`, the offset of the row `start`. Without it, the earlier lines are read too.
         max_row_bytes: the size above which a JSON row is not parsed.
         opener: the function that opens a file that is not directly in storage, such as a zip member.
 
@@ -103,7 +105,7 @@ def iter_table(
         )
         rows = _columnar_rows(uri, start, batches)
     elif is_json(uri) or is_zipped_json(uri):
-        rows = _json_rows(uri, start, by_line, max_row_bytes, opener)
+        rows = _json_rows(uri, start, offset if by_line else start, by_line, max_row_bytes, opener)
     else:
         rows = _delimited_rows(uri, start, expected, opener)
     for number, row in enumerate(rows):
@@ -185,10 +187,12 @@ def _delimited_rows(
         yield TableRow(row.offset, f"{uri}#{row.offset:012d}", cells, row.reason, row.problem)
 
 
-def _json_rows(uri: str, start: int, by_line: bool, limit: int, opener: Opener | None) -> Iterator[TableRow]:
-    digits, position, lines = 9 if by_line else 12, start, 0
+def _json_rows(
+    uri: str, start: int, first_offset: int, by_line: bool, limit: int, opener: Opener | None
+) -> Iterator[TableRow]:
+    digits, position, lines = 9 if by_line else 12, start, start if first_offset else 0
     try:
-        for offset, text in iter_records(uri, limit, 0 if by_line else start, opener):
+        for offset, text in iter_records(uri, limit, first_offset, opener):
             position, lines = lines if by_line else offset, lines + 1
             if text != b"" and position >= start:
                 yield _parse_json_row(position, f"{uri}#{position:0{digits}d}", text, limit)

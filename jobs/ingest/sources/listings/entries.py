@@ -58,6 +58,8 @@ class Facts(TypedDict, total=False):
     It is empty for plain training data.
     """
     split_by: SplitRule
+    offset: int
+    """The offset of the first row of a piece of a large file, in bytes; see `large_files`."""
     zip: list[Any]
     """The name, offset, compressed size, method and CRC of a zip member; see `layouts.zips`."""
 
@@ -117,6 +119,7 @@ def has_version_of(listed: FileInfo, file: FileInfo) -> bool:
     # These facts are appended to a version after a plus sign. The other facts are hashed into it.
     facts = facts_of(listed)
     facts.pop("columns", None)
+    facts.pop("offset", None)
     facts.pop("split", None)
     facts.pop("split_by", None)
     return f"{listed.version}+".startswith((f"{file.version}+", f"{with_facts(file, **facts).version}+"))

@@ -13,6 +13,7 @@ import pyarrow.compute as pc
 
 from nextscale.jobs.ingest.sources import AnyRecord, read
 from nextscale.jobs.ingest.sources.fetched import Link
+from nextscale.jobs.ingest.sources.large_files import get_listed_name
 from nextscale.jobs.ingest.sources.places import video_of
 from nextscale.jobs.ingest.sources.settings import Source, fetch_of, part_of
 from nextscale.jobs.ingest.sources.shards import Shard
@@ -56,7 +57,7 @@ def find_damaged_tars(rows: pa.Table) -> list[str]:
 def _by_shard(rows: pa.Table) -> defaultdict[str, list[str]]:
     found = defaultdict[str, list[str]](list)
     for shard, name in zip(rows["shard"].to_pylist(), rows["source"].to_pylist(), strict=True):
-        found[shard].append(name)
+        found[get_listed_name(shard)].append(name)
     return found
 
 

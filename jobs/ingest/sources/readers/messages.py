@@ -25,7 +25,7 @@ from nextscale.jobs.ingest.sources.listings.listing import Listing
 from nextscale.jobs.ingest.sources.mapped.cells import parse_nested
 from nextscale.jobs.ingest.sources.mapped.turns import find_objection, parse_message
 from nextscale.jobs.ingest.sources.readers.rendered_chats import split_rendered_chat
-from nextscale.jobs.ingest.sources.readers.texts import ESCAPES, checked, map_rows, may_have_rows
+from nextscale.jobs.ingest.sources.readers.texts import checked, iter_rows, map_rows, may_have_rows
 from nextscale.jobs.ingest.sources.settings import MessagesSource
 from nextscale.jobs.ingest.sources.shards import Shard
 from nextscale.jobs.ingest.sources.table_copies import find_copies
@@ -33,7 +33,6 @@ from nextscale.jobs.ingest.sources.table_reader import (
     FIRST_ROWS,
     describe_unreadable,
     is_any_table,
-    iter_table,
 )
 from nextscale.jobs.ingest.sources.tabular.columnar import (
     Column,
@@ -52,7 +51,7 @@ _MEDIA_MARK = re.compile(r"^<(?:image|video|audio)>|<(?:image|video|audio)>\Z")
 
 def list_shards(source: MessagesSource, files: Sequence[FileInfo]) -> Listing:
     """Return one shard per table. A plain `.json`, a CSV file or a workbook must start with messages."""
-    listing, copies, keys = Listing(), find_copies(files), _keys(source)
+    listing, copies, keys = Listing(), find_copies(files), list_keys(source)
     for file in filter(is_any_table, files):
         if file.uri in copies and not is_jsonl(file.uri):
             listing.ignored[file.uri] = copies[file.uri]
@@ -69,17 +68,15 @@ def list_shards(source: MessagesSource, files: Sequence[FileInfo]) -> Listing:
 def read(
     source: MessagesSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
 ) -> Iterator[TextRecord]:
-    """Yield the dialogues of a shard's file, one at a time.
+    """Yield the dialogues of a shard, one at a time.
 
     Raises:
         UserError: a Parquet file has no column of messages.
     """
-    file, keys = shard.files[0], _keys(source)
+    file, keys = shard.files[0], list_keys(source)
     names = schema.names if is_columnar(file.uri) and (schema := read_schema(file)) else []
     required = [Column(next((one for one in keys if one in names), keys[0]))]
-    rows = iter_table(
-        file.uri, expected=keys, required=required, by_line=True, max_row_bytes=ESCAPES * max_bytes
-    )
+    rows = iter_rows(shard, max_bytes, keys, required)
     return map_rows(rows, partial(_record, keys=keys, max_bytes=max_bytes), wanted)
 
 
@@ -101,7 +98,8 @@ def parse_rendered_chat(record: TextRecord, max_bytes: int) -> TextRecord:
     return ChatRecord(**{**vars(record), "text": found.text, "turns": found.turns})
 
 
-def _keys(source: MessagesSource) -> tuple[str, ...]:
+def list_keys(source: MessagesSource) -> tuple[str, ...]:
+    """Return the keys or columns that may hold a source's messages."""
     return (source.messages_key,) if source.messages_key else MESSAGE_KEYS
 
 

@@ -128,7 +128,8 @@ def read(
     uri = shard.files[0].uri
     if isinstance(source, MegaMathSource | LlavaOneVisionSource):
         needs_all = RowSelector(source, shard).needs_cells or bool(source.splits)
-        rows = iter_table(uri, required=columns, others=needs_all or isinstance(source, LlavaOneVisionSource))
+        others = needs_all or isinstance(source, LlavaOneVisionSource)
+        rows = iter_table(uri, shard.start, shard.records or None, required=columns, others=others)
         yield from (_map_row(source, row, max_bytes) for row in rows if wanted is None or row.place in wanted)
         return
     counted = isinstance(source, CommonCatalogSource)

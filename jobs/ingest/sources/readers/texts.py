@@ -15,11 +15,13 @@ from typing import Any
 from nextscale.infra.files.storage import FileInfo
 from nextscale.jobs.ingest.sources import TextRecord
 from nextscale.jobs.ingest.sources.files import is_jsonl
+from nextscale.jobs.ingest.sources.listings.entries import facts_of
 from nextscale.jobs.ingest.sources.listings.listing import Listing
 from nextscale.jobs.ingest.sources.settings import NemotronCcSource, TextJsonlSource
 from nextscale.jobs.ingest.sources.shards import Shard
 from nextscale.jobs.ingest.sources.table_copies import find_copies
 from nextscale.jobs.ingest.sources.table_reader import FIRST_ROWS, TableRow, iter_table
+from nextscale.jobs.ingest.sources.tabular.columnar import Column
 from nextscale.jobs.ingest.sources.tabular.columns import column_key
 from nextscale.jobs.ingest.sources.text_files.json_array import MAX_ELEMENT_BYTES
 from nextscale.jobs.ingest.sources.text_files.json_lines import is_json
@@ -52,10 +54,26 @@ def list_shards(source: TextJsonlSource | NemotronCcSource, files: Sequence[File
 def read(
     source: TextJsonlSource | NemotronCcSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
 ) -> Iterator[TextRecord]:
-    """Yield a text record per line of the shard's file. A damaged file ends with one `damaged` record."""
+    """Yield a text record per line of the shard. A damaged file ends with one `damaged` record."""
     record = partial(_record, key=_key(source), max_bytes=max_bytes)
-    rows = iter_table(shard.files[0].uri, by_line=True, max_row_bytes=ESCAPES * max_bytes)
-    return map_rows(rows, record, wanted)
+    return map_rows(iter_rows(shard, max_bytes), record, wanted)
+
+
+def iter_rows(
+    shard: Shard, max_bytes: int, expected: Sequence[str] = (), required: Sequence[Column] = ()
+) -> Iterator[TableRow]:
+    """Yield the rows of a shard that is a whole file of texts, or a piece of one; see `iter_table`."""
+    file = shard.files[0]
+    return iter_table(
+        file.uri,
+        shard.start,
+        shard.records or None,
+        expected,
+        required=required,
+        by_line=True,
+        offset=facts_of(file).get("offset", 0),
+        max_row_bytes=ESCAPES * max_bytes,
+    )
 
 
 def map_rows(

@@ -1,0 +1,134 @@
+"""A large file of texts is split into work units, which changes neither its records nor the kept texts."""
+
+from __future__ import annotations
+
+import codecs
+import csv
+import gzip
+import io
+import json
+import random
+from collections.abc import Callable
+from pathlib import Path
+
+import pyarrow as pa
+import pyarrow.parquet as pq
+import pytest
+from support import iter_documents
+from text_curation import Curation
+
+from nextscale.jobs.curate.catalogue import read_catalogue
+from nextscale.jobs.ingest.sources import large_files
+from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.listings.uncounted_records import lost_records
+from nextscale.jobs.ingest.sources.read import read_texts
+from nextscale.jobs.ingest.sources.settings import MegaMathSource, MessagesSource, Source, TextJsonlSource
+from nextscale.jobs.sample_data.scenes.texts import write_text
+
+MAX_BYTES = 2000
+TEXTS = [write_text(0, number).text for number in range(100)]
+CHATS = [[{"role": "user", "content": "Why?"}, {"role": "assistant", "content": text}] for text in TEXTS]
+
+
+def write_untidy_lines(rows: list[dict[str, object]]) -> bytes:
+    """Return JSON Lines with a BOM, all line ends, blank, broken and overlong lines, and no last line end."""
+    rng = random.Random(0)
+    lines = [json.dumps(row, ensure_ascii=False).encode() for row in rows]
+    lines += [b"", b"  ", b"{broken", b'"\xff"'] * 8 + [b" " * (6 * MAX_BYTES + n) for n in range(4)]
+    rng.shuffle(lines)
+    ends = rng.choices([b"\n", b"\r\n", b"\r", b"\r\r\n"], k=len(lines))
+    return (
+        codecs.BOM_UTF8
+        + b"".join(map(bytes.__add__, lines, ends, strict=True))
+        + json.dumps(rows[0]).encode()
+    )
+
+
+def write_parquet(columns: dict[str, object]) -> bytes:
+    pq.write_table(pa.table(columns), buffer := io.BytesIO(), row_group_size=7, compression="none")
+    return buffer.getvalue()
+
+
+def write_csv() -> bytes:
+    rows = ([json.dumps(chat, indent=1), n] for n, chat in enumerate(CHATS))
+    csv.writer(buffer := io.StringIO()).writerows([["messages", "id"], *rows])
+    return buffer.getvalue().encode("utf-8-sig")
+
+
+LINES = write_untidy_lines([{"text": f"{text} é"} for text in TEXTS])
+ARRAY = json.dumps([{"text": text} for text in TEXTS], indent=1).encode()
+FILES: dict[str, tuple[Callable[..., Source], bytes, bool]] = {
+    "lines.jsonl": (TextJsonlSource, LINES, True),
+    "array.json": (TextJsonlSource, ARRAY, True),
+    "maths.parquet": (MegaMathSource, write_parquet({"text": TEXTS}), True),
+    "chats.jsonl": (MessagesSource, write_untidy_lines([{"messages": chat} for chat in CHATS]), True),
+    "chats.parquet": (MessagesSource, write_parquet({"messages": CHATS}), True),
+    "chats.csv": (MessagesSource, write_csv(), True),
+    "packed.jsonl.gz": (TextJsonlSource, gzip.compress(LINES, 0), False),
+    "wide.jsonl": (TextJsonlSource, ARRAY.decode().encode("utf-16"), False),
+    "cut-array.json": (TextJsonlSource, ARRAY[:-99], False),
+    "cut.parquet": (MegaMathSource, write_parquet({"text": TEXTS})[:-99], False),
+}
+
+
+def write_source(folder: Path, name: str) -> Source:
+    kind, data, _ = FILES[name]
+    (folder / "source").mkdir()
+    (folder / "source" / name).write_bytes(data)
+    return kind(uri=str(folder / "source"))
+
+
+@pytest.mark.parametrize("piece_bytes", [1, 3000])
+@pytest.mark.parametrize("name", FILES)
+def test_the_pieces_have_the_records_of_the_whole_file(
+    name: str, piece_bytes: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source = write_source(tmp_path, name)
+    (shard,) = list_shards("text", source)
+    assert large_files.split_large_file(source, shard, MAX_BYTES) == [shard], "a small file stays whole"
+    monkeypatch.setattr(large_files, "PIECE_BYTES", piece_bytes)
+    pieces = large_files.split_large_file(source, shard, MAX_BYTES)
+    found = [list(read_texts(source, piece, MAX_BYTES)) for piece in pieces]
+    assert [record for some in found for record in some] == list(read_texts(source, shard, MAX_BYTES))
+    if FILES[name][2]:
+        assert len(pieces) > 4
+        assert [piece.records for piece in pieces] == list(map(len, found))
+    else:
+        assert pieces == [shard]
+
+
+def test_a_file_that_changed_after_its_listing_stays_whole(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(large_files, "PIECE_BYTES", 3000)
+    (shard,) = list_shards("text", source := write_source(tmp_path, "lines.jsonl"))
+    (tmp_path / "source/lines.jsonl").write_bytes(LINES[:-5])
+    assert large_files.split_large_file(source, shard, MAX_BYTES) == [shard]
+
+
+@pytest.mark.usefixtures("ray_session")
+def test_curation_keeps_the_same_texts_and_resumes_with_the_same_bytes(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    source = write_source(tmp_path, "lines.jsonl")
+    whole = str(Curation(tmp_path / "whole", source).run())
+    monkeypatch.setattr(large_files, "PIECE_BYTES", 10_000)
+    curation = Curation(tmp_path / "split", source)
+    split = str(curation.run())
+    before, after = read_catalogue(whole), read_catalogue(split)
+    assert len(set(after["shard"].to_pylist())) > 4
+    assert {"exact_duplicate", "not_json"} <= set(after["reason"].to_pylist())
+    assert after.drop_columns("shard").equals(before.drop_columns("shard"))
+    one, other = ({d.sample_id: d for d, _ in iter_documents(folder)} for folder in (whole, split))
+    assert one == other
+    listed = list_shards("text", source)
+    assert not list(lost_records("text", source, listed, after))
+    assert list(lost_records("text", source, listed, after.slice(0, 0)))
+
+    # This leaves what a kill leaves: some receipts, and no manifest.
+    scored = tmp_path / "split/scored-text-0000"
+    finished = {path: path.read_bytes() for path in scored.rglob("*.parquet")}
+    for path in [scored / "manifest.parquet", *scored.glob("*/*-p000001.*"), *scored.glob("*/*-p000003.*")]:
+        path.unlink()
+    curation.run(workers=1)
+    assert {path: path.read_bytes() for path in scored.rglob("*.parquet")} == finished
