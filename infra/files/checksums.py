@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import os
-from contextlib import suppress
-from functools import lru_cache
+from functools import lru_cache, partial
 from pathlib import Path
 
-from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
+from nextscale.infra.files.caches import recall_text
 from nextscale.infra.outputs.manifest import digest
 
 LARGE = 16 << 20
@@ -29,12 +27,4 @@ def _cached_checksum(path: str, size: int, *times: int) -> str:
     """
     if size < LARGE:
         return storage.sha256(path)
-    caches = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
-    kept = caches / "nextscale" / "checksums" / digest([path, size, *times])
-    with suppress(OSError):
-        return kept.read_text()
-    found = storage.sha256(path)
-    # If the disk is full or read-only, the checksum is recomputed next time.
-    with suppress(OSError, UserError):
-        storage.publish_bytes(str(kept), found.encode())
-    return found
+    return recall_text(f"checksums/{digest([path, size, *times])}", partial(storage.sha256, path))

@@ -27,6 +27,7 @@ from safetensors.torch import load_file, save
 from torch import Tensor
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.files.caches import find_cache_folder
 from nextscale.infra.files.checksums import checksum
 from nextscale.infra.files.full_disk import explain_full_disk
 from nextscale.infra.outputs.formats import require_format
@@ -155,8 +156,8 @@ def whole_export(folder: Path, depth: int = 0) -> Path:
         )
     lora = _read_config(folder)
     base = whole_export(_verified_base(folder, lora), depth + 1)
-    caches = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
-    place = caches / "nextscale" / "merged" / content_of(str(folder.absolute()))
+    caches = find_cache_folder()
+    place = caches / "merged" / content_of(str(folder.absolute()))
     if (place / SETTINGS).is_file():
         return place
     try:

@@ -24,6 +24,7 @@ from tempfile import TemporaryDirectory, gettempdir
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
+from nextscale.infra.files.caches import find_cache_folder
 from nextscale.infra.files.checksums import checksum
 from nextscale.infra.outputs.manifest import FileEntry, digest
 from nextscale.infra.system.alive import TakenError, find_dead, in_turn, show_life
@@ -56,8 +57,7 @@ def cached_copy(output: str, files: Sequence[FileEntry]) -> Iterator[Path]:
     Raises:
         UserError: a file is missing or damaged in the remote storage, or no disk has enough space.
     """
-    caches = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
-    root = Path(os.environ.get(FOLDER_VARIABLE) or caches / "nextscale" / "models").expanduser()
+    root = Path(os.environ.get(FOLDER_VARIABLE) or find_cache_folder() / "models").expanduser()
     with ExitStack() as using:
         try:
             folder = _acquire_copy(root, output, files, using)

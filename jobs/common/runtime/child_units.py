@@ -1,4 +1,4 @@
-"""Run a few units of work in child processes of this one, without Ray.
+"""Run units of work in child processes of this one, without Ray.
 
 The units cannot run in this process, which must survive a record that crashes its decoder. The children stay
 for the next stage, like Ray's idle actors, so that they import their modules only once.
@@ -74,6 +74,7 @@ def run_in_children(
     from ray import cloudpickle
 
     queued, deaths, idle = deque(pending), Counter[str](), IDLE_CHILDREN.take()
+    job = cloudpickle.dumps((output, work, arguments))
     idle = [one for one in idle if one.why_dead() is None]
     running: dict[LoneWorker, Unit[Any]] = {}
     try:
@@ -84,7 +85,7 @@ def run_in_children(
                 # The first workers have served the most stages, and so have imported the most modules.
                 worker, unit = idle.pop(0), queued.popleft()
                 running[worker] = unit
-                worker.send(cloudpickle.dumps(partial(run_in_child, unit, output, work, arguments)))
+                worker.send(cloudpickle.dumps(partial(run_in_child, unit, job)))
             worker = wait_for_any(running)
             outcome, unit = _receive_outcome(worker), running.pop(worker)
             if isinstance(outcome, Success):
@@ -124,10 +125,9 @@ def _start_workers(count: int) -> list[LoneWorker]:
     return workers
 
 
-def run_in_child(
-    unit: Unit[Any], output: Output, work: Callable[..., Any], arguments: tuple[Any, ...]
-) -> Outcome:
-    """Run one unit in a child process. A class is instantiated only for the stage's first unit."""
+def run_in_child(unit: Unit[Any], job: bytes) -> Outcome:
+    """Run one unit of a pickled job in a child process. A class is instantiated only for the first unit."""
+    output, work, arguments = pickle.loads(job)
     if not inspect.isclass(work):
         return run_unit(unit, output, work)
     _ACTORS[:] = _ACTORS or [StageActor()]

@@ -3,7 +3,7 @@
 Progress is recorded in the receipts, so a killed run resumes with the units that have no receipt. A unit
 streams its own records, so a run holds at most one unit per worker in memory.
 
-The workers are those of Ray (`ray_units.py`). Ray takes seconds to start, so a stage with few units runs in
+The workers are those of Ray (`ray_units.py`). Ray takes seconds to start, so a small stage runs in
 child processes instead (`child_units.py`), unless Ray is running already or the stage needs a GPU.
 """
 
@@ -42,8 +42,8 @@ TRIES_IF_COUNTED = 10_000
 The limit is very high, because such a unit needs many restarts to isolate the records that crash workers.
 """
 
-MAX_UNITS_WITHOUT_RAY = 16
-"""The most units for which a stage does not start Ray. With its usual shards, a recipe has 1,000 photos."""
+MAX_UNITS_WITHOUT_RAY = 256
+"""The most units for which a stage does not start Ray. With the usual shards, that is 16,384 images."""
 
 
 def run_units[P](
@@ -130,7 +130,7 @@ def _outcomes(
 
 
 def start_workers_ahead(module: str, units: int) -> None:
-    """Start the child processes for a stage with few units early, to import `module` in the background."""
+    """Start the child processes for a small stage early, to import `module` in the background."""
     if units <= MAX_UNITS_WITHOUT_RAY and not _needs_ray(ALL_CORES):
         IDLE_CHILDREN.keep(
             IDLE_CHILDREN.take() or [LoneWorker(module) for _ in range(min(units, count_cores()))]

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import hashlib
-import os
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import replace
 from functools import partial
@@ -13,6 +12,7 @@ import pyarrow as pa
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
+from nextscale.infra.files.caches import find_cache_folder
 from nextscale.infra.files.checksums import checksum
 from nextscale.jobs.curate.originals import Row, ShardRows, match
 from nextscale.jobs.curate.video.candidates import CANDIDATES
@@ -98,7 +98,6 @@ def content_of(clip: VideoRecord) -> tuple[int, str]:
 
 def fetching(max_bytes: int, downloads: bool = True) -> Fetch:
     """Return a function that downloads videos into the user's cache, where later stages find them again."""
-    caches = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache")
     return partial(
-        fetch_video, folder=caches / "nextscale" / "videos", max_bytes=max_bytes, downloads=downloads
+        fetch_video, folder=find_cache_folder() / "videos", max_bytes=max_bytes, downloads=downloads
     )

@@ -17,6 +17,7 @@ from functools import partial
 from pathlib import Path
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.files.caches import find_cache_folder
 from nextscale.infra.files.full_disk import raise_if_disk_full
 from nextscale.infra.files.text import wide_encoding
 from nextscale.infra.outputs.manifest import digest
@@ -46,8 +47,11 @@ class BlockList:
     def __init__(self, path: str, parse: Parse) -> None:
         if not Path(path).expanduser().exists():
             raise UserError("no such block list", path, "Check the path; every worker needs the file")
-        caches = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache").absolute()
-        folder = caches / "nextscale" / "block-lists" / digest([os.path.abspath(path), parse.__name__])[:16]
+        folder = (
+            find_cache_folder().absolute()
+            / "block-lists"
+            / digest([os.path.abspath(path), parse.__name__])[:16]
+        )
         try:
             _require_content(path)
             folder.mkdir(parents=True, exist_ok=True)

@@ -1,7 +1,7 @@
 """Estimate the FLOPs and CPU time of one pass through each of a recipe's networks.
 
 FLOPs are counted without allocating any weights. CPU time is measured on this machine with random weights,
-because small networks run far slower than their FLOPs suggest.
+because small networks run far slower than their FLOPs suggest. The times are kept in the user's cache folder.
 
 Shapes: B batch, C channels, H W pixels, T text positions or patches, E hidden width.
 """
@@ -11,13 +11,17 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from functools import cache, cached_property
+from functools import cache, cached_property, partial
 from typing import Literal
 
 import torch
 from torch import Tensor, nn
 from torch.utils.flop_counter import FlopCounterMode
 
+from nextscale import __version__
+from nextscale.infra.files.caches import recall_text
+from nextscale.infra.hardware.machines import describe_hardware
+from nextscale.infra.outputs.manifest import digest
 from nextscale.jobs.common.media.tensors import computing_on
 from nextscale.jobs.common.models.load import preset_config
 from nextscale.jobs.common.models.text_loading import load_text
@@ -76,6 +80,8 @@ class Pass:
     """The number of times that the built network occurs in the pass, if it is one of several equal layers."""
     allows_fp16: bool = False
     """Whether the network computes in fp16 on a GPU without bf16. Otherwise it computes in fp32 there."""
+    in_bf16: bool = False
+    """Whether `build` makes the network compute in bf16 on the CPU."""
 
     @cached_property
     def core_seconds(self) -> float:
@@ -86,7 +92,12 @@ class Pass:
             or self.weights > MOST_TIMED_WEIGHTS
         ):
             return self.flops / core_flops()
-        network, forward = self.build()
+        work = self.build.__qualname__, self.flops, self.weights, self.copies, repr(self.runner), self.in_bf16
+        seconds = _recall_seconds(work, partial(self._time_network, self.build))
+        return self.copies * seconds + self.untimed_flops / core_flops()
+
+    def _time_network(self, build: Build) -> float:
+        network, forward = build()
         if isinstance(network, ImageTokenizer):
             self.runner.prepare_tokenizer(network)
         else:
@@ -98,14 +109,14 @@ class Pass:
             optimizer.step()
             optimizer.zero_grad()
 
-        return self.copies * _measure_seconds(step) + self.untimed_flops / core_flops()
+        return _measure_seconds(step)
 
 
 @cache
 def core_flops() -> float:
     """Measure the FLOP/s of one CPU core in a large matrix multiplication."""
     matrix = torch.ones(1024, 1024)
-    return 2 * 1024**3 / _measure_seconds(lambda: matrix @ matrix)
+    return 2 * 1024**3 / _recall_seconds("matmul", lambda: _measure_seconds(lambda: matrix @ matrix))
 
 
 def transformer_step(
@@ -125,6 +136,7 @@ def transformer_step(
         count_transformer_parameters(Learner(config)).whole,
         build,
         allows_fp16=True,
+        in_bf16=in_bf16,
     )
 
 
@@ -305,6 +317,12 @@ def _run(forward: Callable[[], Tensor]) -> None:
     result = forward()
     if result.requires_grad:
         torch.autograd.backward(result)
+
+
+def _recall_seconds(work: object, measure: Callable[[], float]) -> float:
+    """Return the time of some work, which is measured once for each machine and version of the software."""
+    machine = describe_hardware(), torch.backends.cpu.get_cpu_capability(), torch.__version__, __version__
+    return float(recall_text(f"timings/{digest([machine, work])}", lambda: repr(measure())))
 
 
 def _measure_seconds(call: Callable[[], object]) -> float:

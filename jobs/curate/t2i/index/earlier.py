@@ -5,7 +5,6 @@ An image is identified by its *place*, the integer `drop number << 32 | row`.
 
 from __future__ import annotations
 
-import os
 import posixpath
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
@@ -17,6 +16,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from nextscale.infra.files import storage
+from nextscale.infra.files.caches import find_cache_folder
 from nextscale.infra.files.full_disk import scratch_folder
 from nextscale.infra.outputs.manifest import digest, read_manifest, read_table
 from nextscale.infra.reporter import Reporter
@@ -39,7 +39,7 @@ class EarlierDrops:
     def __init__(self, folders: Sequence[str], cache: str, report: Reporter) -> None:
         self.folders, self._report = folders, report
         self._home, self._cache = f"{posixpath.dirname(cache)}/", storage.join(cache, _FOLDER)
-        caches = Path(os.environ.get("XDG_CACHE_HOME") or Path.home() / ".cache", "nextscale", _FOLDER)
+        caches = find_cache_folder() / _FOLDER
         # A search reads from millions of positions in the runs, which is too many requests for an object
         # store.
         self.local = caches / digest(cache)[:16] if storage.is_remote(cache) else Path(self._cache)
