@@ -57,6 +57,10 @@ GUARDS = {
         "ray._private.worker _global_node": "test_a_dead_raylet_is_noticed",
         "timed_out_during_startup": "test_a_local_ray_that_does_not_start_is_removed_and_tried_again",
     },
+    "infra/launching/ray_agents.py": {
+        "ray._private.services ray._private.ray_constants": "test_the_agents_end_with_the_raylet",
+        "_build_python_executable_command_memory_profileable": "test_the_agents_end_with_the_raylet",
+    },
     "infra/launching/ray_usage_stats.py": {
         "ray._private services.start_ray_process UsageStatsHead.run": (
             "test_a_local_ray_contacts_no_other_host"

@@ -17,6 +17,7 @@ from typing import Literal
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files.full_disk import DiskFullError, find_file_size_limit
+from nextscale.infra.launching.ray_agents import tie_agents_to_raylet
 from nextscale.infra.launching.ray_bytecode import advise_compilation, compile_agent_modules, has_bytecode
 from nextscale.infra.launching.ray_usage_stats import disable_usage_stats
 
@@ -65,6 +66,7 @@ def ensure_ray() -> None:
     for library in ("GLOO", "NCCL"):
         os.environ[f"{library}_SOCKET_IFNAME"] = "lo0" if sys.platform == "darwin" else "lo"
     os.environ.setdefault("RAY_preload_python_modules", "nextscale.infra.launching.worker_start")
+    tie_agents_to_raylet()
     # Ray replaces 127.0.0.1 with the machine's public address, unless cluster mode is turned off.
     ray_constants.ENABLE_RAY_CLUSTER = False
     os.environ[ray_constants.ENABLE_RAY_CLUSTERS_ENV_VAR] = "0"

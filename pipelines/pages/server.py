@@ -32,7 +32,6 @@ from nextscale.assets.execution.runs import LOCATION
 from nextscale.assets.planner.staleness_check import update_staleness_checks
 from nextscale.infra.config.settings import resolve_home
 from nextscale.infra.errors import UserError
-from nextscale.infra.families import BASE_FAMILY
 from nextscale.infra.system.processes import Child
 from nextscale.infra.system.web import Guard
 from nextscale.pipelines.cli.up import LOOPBACK, TOKEN_VARIABLE
@@ -40,7 +39,6 @@ from nextscale.pipelines.pages.app import create_app, open_site
 from nextscale.pipelines.pages.common.home_models import read_ahead
 from nextscale.pipelines.pages.common.snapshot import SnapshotCache
 from nextscale.pipelines.pages.dagster_link import add_link_back
-from nextscale.pipelines.pages.data.content_search import prepare_search
 from nextscale.pipelines.pages.site import DAGSTER
 from nextscale.pipelines.staleness_sensor import name_current_model
 from nextscale.pipelines.workspace.home import resume, take_turn_to_open
@@ -92,7 +90,6 @@ def main(port: int) -> None:
                 dagster.set_result(
                     Guard(add_link_back(create_app_from_workspace_process_context(context, DAGSTER)))
                 )
-                threading.Thread(target=_load_search, args=(site.home,), daemon=True).start()
                 daemon.process.wait()
         finally:
             # Otherwise a request that waits for the workspace would keep this process alive.
@@ -104,11 +101,6 @@ def _show_stale_assets(home: SnapshotCache) -> None:
     with suppress(UserError):  # The sensor's first tick reports the problem.
         project = resume(home.uri).project()
         update_staleness_checks(project, home.instance, name_current_model(project, home.instance))
-
-
-def _load_search(home: SnapshotCache) -> None:
-    with suppress(UserError):  # The first search reports the problem.
-        prepare_search(home.look(), BASE_FAMILY)
 
 
 @contextmanager

@@ -358,10 +358,10 @@ class _Relay:
             self._oom_kills.append(oom_kills())
             messages = self._listen()
             for message in messages:
-                if isinstance(message, bytes):
-                    self._handle_message(*pickle.loads(message))
+                if isinstance(content := pickle.loads(message), tuple):
+                    self._handle_message(*content)
                 else:
-                    self._workers.append(message)
+                    self._workers.append(content)
             # Count polls instead of time, because the clock keeps running while a machine is busy or paused.
             polls = 0 if messages else polls + 1
             if polls * _POLL_SECONDS > SILENCE_SECONDS:
@@ -436,14 +436,14 @@ def _run_worker(config: dict[str, Any]) -> Ending:
     rank, needs = context.get_world_rank(), config.get("needs", {})
 
     def put(*message: Any) -> None:
-        # The queue's actor would import torch to read a message, so it only gets bytes.
+        # The queue's actor would import torch and Ray Train to read a message, so it only gets bytes.
         if rank == 0:
             queue.put(pickle.dumps(message))
 
     def has_room() -> bool:
         return _count_fitting_workers(ray.available_resources(), needs) > 0
 
-    queue.put(ray.get_runtime_context().current_actor)
+    queue.put(ray.cloudpickle.dumps(ray.get_runtime_context().current_actor))
     stop = StopRequest(config["output"])
     world = World(
         rank, context.get_world_size(), get_device(), put, put, has_room if needs else None, put, stop
