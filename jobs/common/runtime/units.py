@@ -14,6 +14,7 @@ import os
 import sys
 from collections.abc import Callable, Sequence
 from contextlib import closing
+from pickle import PickleBuffer
 from typing import Any
 
 import psutil
@@ -44,6 +45,10 @@ The limit is very high, because such a unit needs many restarts to isolate the r
 
 MAX_UNITS_WITHOUT_RAY = 256
 """The most units for which a stage does not start Ray. With the usual shards, that is 16,384 images."""
+
+
+MAX_COPIED_BYTES = 2**29
+"""The most bytes that the copies of a job for its units may have together, if it runs without Ray."""
 
 
 def run_units[P](
@@ -117,7 +122,7 @@ def _outcomes(
     """Start workers, and yield each pending unit with its receipt or error as soon as it finishes."""
     if not pending:
         return
-    if len(pending) <= MAX_UNITS_WITHOUT_RAY and not _needs_ray(resources):
+    if not _needs_ray(resources) and _is_small(len(pending), (work, arguments)):
         limit = min(resources.workers or math.inf, count_cores())
         if worker_bytes and not resources.workers:
             limit = min(limit, max(1, psutil.virtual_memory().available // worker_bytes))
@@ -144,6 +149,17 @@ def release_idle_workers() -> None:
         from nextscale.infra.launching.pool_access import release_idle_actors
 
         release_idle_actors()
+
+
+def _is_small(units: int, job: object) -> bool:
+    """Return whether child processes can run a job. They get a copy of it with each unit, unlike Ray's."""
+    from ray import cloudpickle
+
+    if not 1 < units <= MAX_UNITS_WITHOUT_RAY:
+        return units == 1
+    arrays: list[PickleBuffer] = []  # They are measured without being copied.
+    size = len(cloudpickle.dumps(job, buffer_callback=arrays.append))
+    return units * (size + sum(memoryview(one).nbytes for one in arrays)) <= MAX_COPIED_BYTES
 
 
 def _is_ray_running() -> bool:

@@ -5,7 +5,9 @@ from __future__ import annotations
 import os
 import signal
 import sys
+from functools import partial
 
+import numpy as np
 import pytest
 import ray
 from ray import cloudpickle
@@ -142,19 +144,16 @@ def test_a_worker_that_cannot_start_says_why_at_once(tmp_path, monkeypatch):
         process_of(tmp_path, tell_process, tries=units.TRIES_IF_COUNTED)
 
 
-@pytest.mark.parametrize("case", ["many units", "a GPU", "a cluster"])
+@pytest.mark.parametrize("case", ["many units", "large arrays", "a GPU", "a cluster"])
 def test_anything_else_goes_to_ray_and_ends_the_waiting_worker(tmp_path, monkeypatch, case):
     waiting = process_of(tmp_path / "first", tell_process)
     if case == "a cluster":
         monkeypatch.setenv("RAY_ADDRESS", "auto")
     resources = Resources(gpus=1 if case == "a GPU" else 0)
+    count = {"many units": units.MAX_UNITS_WITHOUT_RAY + 1, "large arrays": 2}.get(case, 1)
+    array = np.zeros(units.MAX_COPIED_BYTES * (case == "large arrays"), np.uint8)
     with pytest.raises(RayWasAsked):
-        process_of(
-            tmp_path,
-            tell_process,
-            1 + units.MAX_UNITS_WITHOUT_RAY * (case == "many units"),
-            resources=resources,
-        )
+        process_of(tmp_path, partial(print, array), count, resources=resources)
     wait_for_exit([waiting], "the idle worker")
 
 

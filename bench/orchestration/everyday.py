@@ -1,0 +1,191 @@
+"""Measure the fixed costs of everyday commands, beside an earlier checkout and a floor or a peer.
+
+    git worktree add --detach /tmp/before f9bdae27
+    python -m bench.orchestration.everyday PHOTOS WORK --before /tmp/before [--data-juicer PYTHON]
+
+PHOTOS is a folder of at least 1,000 JPEG photos, such as TensorFlow's `flower_photos`. WORK keeps the inputs
+and each finished row. Each command runs once with each checkout, in a new process, and with compiled modules.
+CPU time is summed over its process tree, and memory is the peak of that tree's proportional set size.
+
+`curate` runs `t2i/captioned` of the recipe `folder` on 300 photos that are enlarged to 1024x768. Its floor
+decodes them with Pillow. Data-Juicer, in an environment of its own, applies its filters for size, shape and
+aspect ratio and its perceptual hash, which is less work than ours.
+"""
+
+from __future__ import annotations
+
+import argparse
+import os
+import shutil
+import signal
+import socket
+import subprocess
+import sys
+import time
+from collections.abc import Callable, Sequence
+from contextlib import suppress
+from functools import partial
+from pathlib import Path
+from typing import Any
+
+import psutil
+from PIL import Image
+
+from bench.curation.updates import cut_tiles, save_tile
+from bench.harness import kept, write_result
+from bench.orchestration.startup import MAIN, _answers
+
+ROOT = Path(__file__).parents[2]
+PHOTOS, TILES, ROWS, IDLE_SECONDS = 300, 10_000, 100_000, 20
+
+_DECODE = "import glob, PIL.Image as I\nfor one in glob.glob('photos/*.jpg'): I.open(one).convert('RGB')"
+_LIST = """import sys
+from nextscale.jobs.ingest.sources.discover import discover
+from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
+workspace = draft_with_fit("home", "photos", ["sources.t2i.uri=table"], "off")
+workspace.keep_recipe()
+discover(workspace.recipe, workspace.home)"""
+_TRAIN = "run", "--select=training/finetune"
+
+Cost = dict[str, float]
+
+
+def measure(
+    command: Sequence[str],
+    work: Path,
+    checkout: Path,
+    until: Callable[[], bool] | None = None,
+    kills: bool = False,
+) -> Cost:
+    """Run a command, and return its cost. If `until` becomes true, the command is interrupted or killed."""
+    own = {"PYTHONPATH": str(checkout / "src"), "NEXTSCALE_HOME": "home", "PYTHONDONTWRITEBYTECODE": ""}
+    seconds, peak, memory = dict[psutil.Process, float](), 0, 0
+    before, start = sum(os.times()[2:4]), time.monotonic()
+    with (work / "log").open("wb") as log:
+        process = subprocess.Popen(command, cwd=work, env=os.environ | own, stdout=log, stderr=log)
+    root = psutil.Process(process.pid)
+    while process.poll() is None and not (until and until()):
+        memory = 0
+        for one in (root, *root.children(recursive=True)):
+            with suppress(psutil.Error):
+                seconds[one] = sum(one.cpu_times()[:2])
+                memory += one.memory_full_info().pss
+        peak = max(peak, memory)
+        time.sleep(0.25)
+    wall = time.monotonic() - start
+    if process.poll() != (None if until else 0):
+        sys.exit((work / "log").read_text())
+    process.send_signal(signal.SIGKILL if kills else signal.SIGINT)
+    process.wait(120)
+    ended = time.monotonic()
+    while any(map(_is_alive, seconds)):
+        time.sleep(0.1)
+    cpu = max(sum(seconds.values()), sum(os.times()[2:4]) - before)  # Nothing waits for Ray's workers.
+    found = {"cpu_seconds": cpu, "wall_seconds": wall, "peak_gb": peak / 1e9, "last_gb": memory / 1e9}
+    return {
+        key: round(one, 2) for key, one in (found | {"children_seconds": time.monotonic() - ended}).items()
+    }
+
+
+def _is_alive(process: psutil.Process) -> bool:
+    with suppress(psutil.Error):
+        return bool(process.is_running() and process.status() != psutil.STATUS_ZOMBIE)
+    return False
+
+
+def nextscale(*arguments: str) -> list[str]:
+    """Return the command line of a command of nextscale."""
+    return [sys.executable, "-c", MAIN, *arguments]
+
+
+def write_inputs(photos: Path, work: Path) -> Cost:
+    """Write the large photos, the tiles and a table of copies of the tiles, and pack the tiles."""
+    for number, file in enumerate(sorted(photos.rglob("*.jpg"))[:PHOTOS]):
+        large = Image.open(file).convert("RGB").resize((1024, 768), Image.Resampling.BICUBIC)
+        save_tile(
+            (large, f"A photo of {file.parent.name}, number {number}."), work / f"photos/{number:03}.jpg"
+        )
+    tiles, names = cut_tiles(photos), [f"{number // 1000:03}/{number:06}.jpg" for number in range(ROWS)]
+    for name in names[:TILES]:
+        save_tile(next(tiles), work / "tiles" / name)
+    shutil.rmtree(work / "table", ignore_errors=True)
+    for number, name in enumerate(names):
+        (copy := work / "table" / name).parent.mkdir(parents=True, exist_ok=True)
+        shutil.copyfile(work / "tiles" / names[number % TILES], copy)
+    (work / "table/metadata.csv").write_text(
+        "".join(["file_name,text\n", *(f"{one},a tile\n" for one in names)])
+    )
+    save_tile(next(tiles), work / "added/added.jpg")
+    settings = "--set=sources.t2i.uri=tiles", "--set=replay.share=0", "--set=stages.finetune.steps=4"
+    return measure(
+        nextscale("run", "--home=packed", "--recipe=finetune", *settings, "--select=packs/*"), work, ROOT
+    )
+
+
+def measure_row(name: str, work: Path, checkout: Path) -> Cost:
+    """Prepare a new home for one row, and measure the row's command with a checkout."""
+    shutil.rmtree(work / "home", ignore_errors=True)
+    for file in (work / "tiles/004").glob("added.*"):
+        file.unlink()
+    if name in ("add_one", "train", "up", "kill"):
+        shutil.copytree(work / "packed", work / "home")
+    run = partial(measure, work=work, checkout=checkout)
+    match name:
+        case "curate":
+            return run(
+                nextscale("run", "--recipe=folder", "--set=sources.t2i.uri=photos", "--select=t2i/captioned")
+            )
+        case "add_one":
+            shutil.copytree(work / "added", work / "tiles/004", dirs_exist_ok=True)
+            return run(nextscale("run", "--select=packs/*"))
+        case "status":
+            run([sys.executable, "-c", _LIST])
+            return {"first_cpu_seconds": run(nextscale("status"))["cpu_seconds"]} | run(nextscale("status"))
+        case "plan":
+            run(nextscale("plan", "photos"))
+            return run(nextscale("plan", "photos"))
+        case "train":
+            return run(nextscale(*_TRAIN))
+        case "kill":
+            command = nextscale(*_TRAIN, "--set=stages.finetune.steps=5000")
+            return run(command, until=lambda: "steps, " in (work / "log").read_text(), kills=True)
+    with socket.create_server(("127.0.0.1", 0)) as free:
+        port = free.getsockname()[1]
+    served: list[float] = []
+
+    def is_idle() -> bool:
+        served.extend([time.monotonic()] * (not served and _answers(f"http://127.0.0.1:{port}/dagster/")))
+        return bool(served) and time.monotonic() > served[0] + IDLE_SECONDS
+
+    return run(nextscale("up", f"--port={port}"), until=is_idle)
+
+
+def main(photos: Path, work: Path, before: Path, data_juicer: str | None) -> None:
+    """Measure the rows that WORK lacks, and record all of them."""
+    work = work.resolve()
+    kept(work / "rows", "inputs", partial(write_inputs, photos, work))
+    checkouts = {"before": before.resolve(), "after": ROOT}
+    for checkout in checkouts.values():
+        subprocess.run([sys.executable, "-m", "compileall", "-q", "-x", "tests|/\\.", checkout], check=True)
+    figures: dict[str, Any] = {}
+    for row in ("curate", "add_one", "status", "plan", "train", "up", "kill"):
+        figures[row] = {
+            name: kept(work / "rows", f"{row}-{name}", partial(measure_row, row, work, checkout))
+            for name, checkout in checkouts.items()
+        }
+        print(row, figures[row], flush=True)
+    figures["curate"]["pillow"] = measure([sys.executable, "-c", _DECODE], work, ROOT)
+    if data_juicer:
+        (work / "paths.txt").write_text("\n".join(map(str, sorted((work / "photos").glob("*.jpg")))))
+        peer = [data_juicer, str(ROOT / "bench/peers/curation.py"), "data_juicer", "paths.txt"]
+        figures["curate"]["data_juicer"] = [measure(peer, work, ROOT) for _ in range(2)][-1]
+    write_result("everyday", figures, ["dagster", "ray", "torch", "pillow"])
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
+    parser.add_argument("photos", type=Path)
+    parser.add_argument("work", type=Path)
+    parser.add_argument("--before", type=Path, required=True)
+    parser.add_argument("--data-juicer", help="a Python with data_juicer installed")
+    main(**vars(parser.parse_args()))
