@@ -137,7 +137,8 @@ def _parse_includes(text: str, path: str) -> dict[str, list[str]]:
     """Return the included keys by the name of their recipe. An empty list stands for all keys."""
     if name := find_whole_include(text, path):
         return {name: []}
-    includes = yaml_model._parse(text, path)[1].get(KEY) or {}
+    if (includes := yaml_model._parse(text, path)[1].get(KEY)) is None:
+        return {}
     if not isinstance(includes, dict) or not all(
         isinstance(keys, list) and keys and all(isinstance(key, str) for key in keys)
         for keys in includes.values()

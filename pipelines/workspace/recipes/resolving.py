@@ -81,8 +81,11 @@ def validate(draft: Draft, facts: Facts) -> Resolution:
 def _validate_early(draft: Draft, facts: Facts) -> Recipe | None:
     """Return the recipe without the fit's open values, or None if it is invalid, which is reported later."""
     # The user's `min_workers` may need the workers that the fit has yet to choose.
-    settings = [one for one in draft.settings if not one.key.endswith(".min_workers")]
+    earlier, new = (
+        [one for one in settings if not one.key.endswith(".min_workers")]
+        for settings in (draft.layers.settings, draft.given)
+    )
     try:
-        return validate(replace(draft.with_layers(settings=[]), given=settings), facts).recipe
+        return validate(replace(draft.with_layers(settings=earlier), given=new), facts).recipe
     except UserError:
         return None

@@ -120,3 +120,10 @@ def test_a_home_of_release_0_8_keeps_the_fractions_that_it_has_held_out(tmp_path
     list_held_out()
     convert_stored_recipes(str(tmp_path / "home"))
     assert list_held_out() == [0.1] * 4 + [0.005]
+
+
+def test_a_new_fit_splits_the_batch_after_a_setting_that_replaces_an_earlier_one():
+    with machine(Command(None, (), gpu=8)):
+        draft_with_fit("home", "photos", [IMAGES, "model.sizes.layers=2"]).keep_recipe()
+        stage = draft_with_fit("home", None, ["model.pretrained=builtin"], "auto").recipe.stages["pretrain"]
+    assert (stage.workers, stage.packs_per_step) == (8, 8)

@@ -58,6 +58,7 @@ def test_a_value_is_traced_to_the_line_of_the_file_that_sets_it(tmp_path):
         ("{photos: [name.first]}", "does not set 'name.first'"),
         ("{photos: vlm}", "include must name a shipped recipe, or list keys"),
         ("{photos: []}", "include must name a shipped recipe, or list keys"),
+        ("''", "include must name a shipped recipe"),
         ("photo", "no recipe 'photo' is shipped"),
     ],
 )
