@@ -190,7 +190,7 @@ def measure(work: Path, rows: int) -> dict[str, Any]:
     run("queries", search_exactly)
     run("ours", run_ours)
     run("faiss_cells", find_faiss_cells, 1)
-    for storage in ("flat", "fp16"):
+    for storage in ("flat", "fp16", "8bit"):
         run(f"faiss_{storage}", run_faiss, 1, storage, figures["ours"]["recall"])
     if rows == SIZES[0]:
         run("faiss_cells_two_threads", find_faiss_cells, 2)
