@@ -26,10 +26,9 @@ def tie_agents_to_raylet() -> None:
     build_command = services._build_python_executable_command_memory_profileable
 
     def build(component: str, *arguments: Any, **options: Any) -> list[str]:
+        command: list[str] = build_command(component, *arguments, **options)
         is_tied = component in agents and sys.platform == "linux"
-        return [sys.executable, "-I", "-S", __file__] * is_tied + build_command(
-            component, *arguments, **options
-        )
+        return [sys.executable, "-I", "-S", __file__, *command] if is_tied else command
 
     services._build_python_executable_command_memory_profileable = build
 
