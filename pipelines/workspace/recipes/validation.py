@@ -135,7 +135,7 @@ def _follow_pretrained_model(merged: Merged, values: Values) -> None:
     """Remove the file's text tokenizer if it belongs to the model that a setting has replaced."""
     is_replaced = PRETRAINED in merged.keys and get_value(values, PRETRAINED)
     own, key = get_value(merged.written, PRETRAINED) or "builtin", "model.text_tokenizer"
-    if is_replaced and merged.get_layer(key) == "file" and get_value(values, key) == own:
+    if is_replaced and merged.get_layer(key) == "file" and get_value(merged.written, key) == own:
         del values["model"]["text_tokenizer"]
 
 

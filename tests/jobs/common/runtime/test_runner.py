@@ -37,7 +37,7 @@ from nextscale.jobs.common.runtime import units
 from nextscale.jobs.common.runtime.batch_runner import ON_CPU, Network, Runner
 from nextscale.jobs.common.runtime.decoding import LazyImage
 from nextscale.jobs.common.runtime.ray_units import _fit_workers_to_memory
-from nextscale.jobs.common.runtime.unit_worker import StageActor
+from nextscale.jobs.common.runtime.unit_worker import StageActor, run_unit
 from nextscale.jobs.common.vlm.settings import SourceText
 from nextscale.jobs.curate.pictures import embed
 from nextscale.jobs.curate.pictures.aesthetic import AestheticPredictor, LaionScorer
@@ -337,7 +337,14 @@ def test_ocr_does_not_fall_back_to_the_cpu_silently(monkeypatch):
 @pytest.mark.integration
 def test_a_stage_that_ran_out_of_memory_resumes_with_smaller_batches(models, tmp_path, monkeypatch):
     def in_this_process(output, pending, work, _resources, arguments, *_):
-        yield from ((unit, StageActor().do(unit, (output, work, arguments))) for unit in pending)
+        for unit in pending:
+            is_class = isinstance(work, type)
+            yield (
+                unit,
+                StageActor().do(unit, (output, work, arguments))
+                if is_class
+                else run_unit(unit, output, work),
+            )
 
     monkeypatch.setattr(units, "_outcomes", in_this_process)
     (tmp_path / "images").mkdir()
