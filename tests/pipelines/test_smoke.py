@@ -18,7 +18,9 @@ from nextscale.pipelines.workspace.home import resume
 COMMAND = str(Path(sys.executable).with_name("nextscale"))
 
 SETTINGS = (
-    "sources.t2i={kind: folder, uri: ./photos, shard_records: 8}",  # a single shard would not need Ray
+    "sources.t2i={kind: folder, uri: ./photos, shard_records: 8}",
+    "stages.pretrain.workers=2",  # a single worker would not need Ray
+    "stages.pretrain.packs_per_step=2",
     "levels.photo.schedule=[1, 2, 4]",
     "curation.t2i.main_subject=null",
     "tokenizer.autoencoder=./autoencoder",
