@@ -104,7 +104,10 @@ def test_continue_names_the_changes_and_trains_only_the_added_steps(story):
     before, after = (load_file(f"{one.place.folder}/model/model.safetensors") for one in (old, new))
     changed = [name for name in before if not torch.equal(before[name], after[name])]
     assert changed
-    assert all("proj" in name for name in changed), "the frozen weights are those of the old first stage"
+    rows = {name: int((before[name] != after[name]).any(-1).sum()) for name in changed if "proj" not in name}
+    # A stage of dialogues also trains the embeddings of its three chat markers.
+    assert rows.keys() <= {"lm_head.weight", "model.embed_tokens.weight"}
+    assert max(rows.values(), default=0) <= 3, "the frozen weights are those of the old first stage"
 
 
 def test_lineage_counts_the_reads_on_both_sides_of_the_change(story):
