@@ -60,7 +60,7 @@ class LoneWorker:
             self._channel.send_bytes(pickled)
 
     def receive(self) -> Any:
-        """Wait for the result of the call that `send` has started. The errors are those of `call`."""
+        """Wait for the result of the call that `send` has started, and raise errors as `call` does."""
         try:
             result, trace = self._channel.recv()
         except EOFError, OSError:

@@ -1,4 +1,4 @@
-"""Read the settings that a recipe inherits from an exported model, and those that the model recommends."""
+"""Read a base model's inherited settings and its recommendations for fine-tuning."""
 
 from __future__ import annotations
 

@@ -96,7 +96,7 @@ def gather_facts(draft: Draft, has_gpu: bool | None = None, gpus: int | None = N
 
 
 def _measure_for_rules(draft: Draft, outline: Recipe, machines: Machines, facts: Facts) -> Facts:
-    """Add the facts that decide the size of a new fit, and those that its possible rules need."""
+    """Add the facts that a new fit needs to choose its image size and its rules."""
     section = draft.fit_section
     rules = [one for one in section.rules.values() if machines.meet(one.when)]
     if section.pixels and machines.device and find_asked_size(draft) == "auto":
@@ -163,7 +163,7 @@ def _recognise_sources(values: Values) -> dict[str, Values]:
 
 
 def _count_records(recipe: Recipe, images: float = 0) -> float:
-    """Estimate the number of records with images or videos. `images` is that of `t2i`, if it is known."""
+    """Estimate the number of records with images or videos. `images` is the count of `t2i`, or 0."""
     own = [name for name in recipe.sources.given() if getattr(recipe.sources, name) != BASE_FAMILY]
     families = (family for family in own if family not in TEXT_ONLY)
     return sum(

@@ -132,7 +132,7 @@ def _fill_missing(values: Values, offered: Values) -> Values:
 
 
 def _drop_inherited(values: Values, offered: Values, kept: list[str], prefix: str = "") -> Values:
-    """Return the values without those that equal the offered ones, except at the dotted keys in `kept`."""
+    """Remove each value that equals the base model's value, except at the dotted keys in `kept`."""
     found: Values = {}
     for key, value in values.items():
         theirs = ... if prefix + key in kept else offered.get(key, ...)

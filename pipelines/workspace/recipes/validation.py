@@ -47,7 +47,7 @@ def validate_model[M: BaseModel](
 
 
 def derive_values(merged: Merged, models: ExportedModels) -> Values:
-    """Return a copy of the merged values, with those that follow from the settings and the base model.
+    """Copy the merged values, and add the values that follow from the settings and the base model.
 
     Raises:
         UserError: the recipe needs the settings of a base model that cannot be read.
