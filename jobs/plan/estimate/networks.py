@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import cache, cached_property, partial
 from typing import Literal
@@ -19,7 +20,7 @@ from torch import Tensor, nn
 from torch.utils.flop_counter import FlopCounterMode
 
 from nextscale import __version__
-from nextscale.infra.files.caches import recall_text
+from nextscale.infra.files.caches import read_cached, write_cached
 from nextscale.infra.hardware.machines import describe_hardware
 from nextscale.infra.outputs.manifest import digest
 from nextscale.jobs.common.media.tensors import computing_on
@@ -322,7 +323,11 @@ def _run(forward: Callable[[], Tensor]) -> None:
 def _recall_seconds(work: object, measure: Callable[[], float]) -> float:
     """Return the time of some work, which is measured once for each machine and version of the software."""
     machine = describe_hardware(), torch.backends.cpu.get_cpu_capability(), torch.__version__, __version__
-    return float(recall_text(f"timings/{digest([machine, work])}", lambda: repr(measure())))
+    name = f"timings/{digest([machine, work])}"
+    with suppress(ValueError):  # The file is missing or damaged.
+        return float(read_cached(name) or "")
+    write_cached(name, repr(seconds := measure()))
+    return seconds
 
 
 def _measure_seconds(call: Callable[[], object]) -> float:

@@ -22,3 +22,7 @@ def test_a_time_is_measured_once_for_each_network_and_machine(tmp_path, monkeypa
     assert all(replace(first, **one).core_seconds > 0 for one in ({"flops": 64}, {"in_bf16": True}))
     monkeypatch.setattr(networks, "describe_hardware", lambda: "another processor")
     assert (replace(first).core_seconds > 0, len(builds)) == (True, 4)
+    for path in (tmp_path / "nextscale/timings").iterdir():
+        path.write_text("damaged")
+    assert replace(first).core_seconds == replace(first).core_seconds > 0
+    assert len(builds) == 5
