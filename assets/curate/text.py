@@ -17,6 +17,7 @@ from nextscale.assets.curate.plugin_stages import score_assets
 from nextscale.assets.ingest.fetch import records_asset
 from nextscale.assets.ingest.reader_corrections import (
     DIALOGUE_CORRECTION,
+    SIGNATURE_CHANGE,
     add_correction,
     reader_version_fields,
 )
@@ -46,6 +47,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
     read = add_correction(
         reader_version_fields(source, "3", "4"), source, "5", _CHAT_CORRECTION, MessagesSource
     )
+    read = add_correction(read, source, "6", f"{DIALOGUE_CORRECTION}; {_RENDERED_CORRECTION}")
     return [
         stage(
             "text/scored",
@@ -53,7 +55,8 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             (records_asset(recipe, "text"),),
             TextScoreSettings(source=source, max_bytes=curation.max_bytes),
             "Every text, with statistics on length, words and repetition, and a MinHash signature.",
-            **add_correction(read, source, "6", f"{DIALOGUE_CORRECTION}; {_RENDERED_CORRECTION}"),
+            version="7",
+            corrections=read.get("corrections", {}) | {"7": SIGNATURE_CHANGE},
         ),
         *scores,
         stage(

@@ -16,7 +16,7 @@ from nextscale.assets.checks import (
 )
 from nextscale.assets.curate.plugin_stages import score_assets
 from nextscale.assets.ingest.fetch import records_asset
-from nextscale.assets.ingest.reader_corrections import add_correction
+from nextscale.assets.ingest.reader_corrections import SIGNATURE_CHANGE
 from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import CATALOGUE
@@ -56,7 +56,8 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             ScoreSettings(source=source, max_bytes=images.max_bytes, max_pixels=images.max_pixels),
             "Every page, with the measures of its text and of each of its images.",
             (IMAGES_FOUND,),
-            **add_correction({}, source, "2", _READING_CORRECTION),
+            version="3",
+            corrections={"2": _READING_CORRECTION, "3": SIGNATURE_CHANGE},
         ),
         *scores,
         stage(

@@ -30,6 +30,7 @@ DIALOGUE_CORRECTION = (
     "reasoning is kept"
 )
 VERBATIM_CORRECTION = "a source's instructions and answers are kept as they are or rejected, never rewritten"
+SIGNATURE_CHANGE = "MinHash signatures use a faster hash, and the earlier ones are as accurate"
 _TAR_CORRECTION = "a tar that is cut short or has a damaged header is reported on every release of Python"
 
 

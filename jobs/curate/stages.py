@@ -97,6 +97,8 @@ class Measures[R: AnyRecord]:
     """A function that splits a record into records that are measured separately, such as a video's clips."""
     optional: tuple[pa.Field, ...] = ()
     """Further columns, which are stored only if some row has a value. Other outputs then keep their bytes."""
+    complete: Callable[[Iterable[Row]], Iterable[Row]] = lambda rows: rows
+    """A function that adds the measures which are faster to compute for many rows at once."""
     find_earlier: Callable[[R, int], list[Row] | None] = lambda _record, _key: None
     """A function that returns a record's rows in an earlier output, given its `hash_record`, or else None."""
     split_shard: Callable[[Shard], Iterable[Shard]] = lambda shard: (shard,)
@@ -122,6 +124,10 @@ def measure(
     Raises:
         UserError: most records errored.
     """
+    if spec.version in spec.earlier_versions:
+        # An incomplete output of older code is being repeated. That code's rows must not be mixed with new
+        # rows, because their MinHash signatures, for example, may not be comparable.
+        spec = spec.model_copy(update={"cache": None, "earlier": ()})
     output = Output(spec.output)
     ((folder,),) = spec.inputs.values()
     shards = [piece for shard in read_shards(folder) for piece in measures.split_shard(shard)]
@@ -254,7 +260,7 @@ def _update_shard(
 
 
 def measure_shard(unit: Unit[Shard], output: Output, measures: Measures[Any], session: str) -> Receipt:
-    """Measure the records of one shard and publish their table, holding one record in memory at a time."""
+    """Measure the records of one shard and publish their table."""
     attempts = Attempts(output, unit.name, session)
     if attempts.died_before:
         table = pa.concat_tables(
@@ -298,10 +304,10 @@ def _measure_isolating_crashes(
 
 
 def _measure_span(measures: Measures[Any], shard: Shard, start: int = 0, end: int | None = None) -> pa.Table:
-    """Measure a shard's records from index `start` to `end`, holding one record in memory at a time."""
+    """Measure a shard's records from index `start` to `end`, without holding them all in memory."""
     records = islice(measures.read(shard), start, end)
-    rows = [row for record in track(records) for row in _reuse_or_measure(measures, record, shard)]
-    return pa.Table.from_pylist(rows, schema=measures.full_schema.append(RANGE))
+    rows = (row for record in track(records) for row in _reuse_or_measure(measures, record, shard))
+    return pa.Table.from_pylist(list(measures.complete(rows)), schema=measures.full_schema.append(RANGE))
 
 
 def _reuse_or_measure(measures: Measures[Any], record: AnyRecord, shard: Shard) -> list[Row]:
@@ -342,7 +348,7 @@ def _measure_record(measures: Measures[Any], record: AnyRecord, shard: Shard) ->
     split = {SPLIT: record.split} if record.split else {}
     # A test record is measured before it is rejected, so that its copies in the training data can be found.
     if record.reason == REASONS[TEST] and has_content(record):
-        rows = _measure_record(measures, replace(cast(Any, record), reason=None, detail=None), shard)
+        rows = _measure_record(measures, record.with_fields(reason=None, detail=None), shard)
         left_out = {"reason": record.reason, "detail": record.detail}
         yield from (row if row.get("reason") else row | left_out for row in rows)
         return

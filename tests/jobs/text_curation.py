@@ -5,6 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 from typing import Any
 
+import pyarrow as pa
+
 from nextscale.infra.job import JobSpec, Resources
 from nextscale.infra.outputs.manifest import Output
 from nextscale.infra.reporter import SilentReporter
@@ -17,11 +19,19 @@ from nextscale.jobs.curate.text.settings import (
     TextMixSettings,
     TextScoreSettings,
 )
+from nextscale.jobs.ingest.sources import TextRecord
 from nextscale.jobs.ingest.sources.discover import list_shards
-from nextscale.jobs.ingest.sources.settings import Source
-from nextscale.jobs.ingest.sources.shards import publish_shards
+from nextscale.jobs.ingest.sources.settings import Source, TextJsonlSource
+from nextscale.jobs.ingest.sources.shards import Shard, publish_shards
 
 FILTERS = TextFilters(min_words=30)
+
+
+def score_texts(texts: list[str]) -> pa.Table:
+    """Return the table of measures that text/scored would store for some texts."""
+    measures = score.measures(TextScoreSettings(source=TextJsonlSource(uri="unused"), max_bytes=100_000))
+    rows = (measures.row(TextRecord(f"x#{n:06d}", text), Shard("s", ())) for n, text in enumerate(texts))
+    return pa.Table.from_pylist(list(measures.complete(rows)), schema=measures.schema)
 
 
 class Curation:

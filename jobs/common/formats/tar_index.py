@@ -12,6 +12,7 @@ import io
 import json
 import os
 import re
+import struct
 import tarfile
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
@@ -47,6 +48,13 @@ _SCHEMA = pa.schema(
         ("content", pa.binary()),
     ]
 )
+
+_HEADER = struct.Struct("100s 24s 12s 12s 7s 357s")
+"""A ustar header: the name, mode and owner, size, time, checksum, and the rest. Zeros fill each field."""
+_MODE_AND_OWNER, _TIME = b"0000644\x000000000\x000000000", b"00000000000"
+_TYPE_AND_MAGIC = b" " + tarfile.REGTYPE + bytes(tarfile.LENGTH_LINK) + tarfile.POSIX_MAGIC
+_BLANK_CHECKSUM = sum(_HEADER.pack(b"", _MODE_AND_OWNER, b"", _TIME, b" " * 7, _TYPE_AND_MAGIC))
+"""The sum of a header's bytes without its name and size. The checksum's own field counts as spaces."""
 
 
 class DamagedTarError(UserError):
@@ -181,14 +189,25 @@ def hash_members(members: Iterable[Member]) -> str:
 
 
 def pack_files(files: Iterable[tuple[str, bytes]]) -> bytes:
-    """Build a reproducible tar from names and bytes, with fixed times, owners and modes."""
-    buffer = io.BytesIO()
-    with tarfile.open(fileobj=buffer, mode="w") as tar:
-        for name, data in files:
-            member = tarfile.TarInfo(name)
-            member.size = len(data)
-            tar.addfile(member, io.BytesIO(data))
-    return buffer.getvalue()
+    """Build a reproducible tar from names and bytes, with fixed times, owners and modes.
+
+    The bytes are those that `tarfile` writes, which takes longer for a header than curation for a short text.
+
+    Raises:
+        ValueError: a name or a size does not fit into one header block, on which `lay_out` relies.
+    """
+    parts = []
+    for name, data in files:
+        if len(name) > tarfile.LENGTH_NAME or len(data) >= 8**11:
+            raise ValueError(f"{name!r} does not fit into a tar header")
+        fields = name.encode("ascii"), b"%011o" % len(data)
+        checksum = _BLANK_CHECKSUM + sum(b"".join(fields))
+        header = _HEADER.pack(
+            fields[0], _MODE_AND_OWNER, fields[1], _TIME, b"%06o" % checksum, _TYPE_AND_MAGIC
+        )
+        parts += header, data, bytes(-len(data) % tarfile.BLOCKSIZE)
+    end = 2 * tarfile.BLOCKSIZE
+    return b"".join([*parts, bytes(end + -(sum(map(len, parts)) + end) % tarfile.RECORDSIZE)])
 
 
 def unpack_files(data: bytes) -> list[tuple[str, bytes]]:

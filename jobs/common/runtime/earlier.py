@@ -89,6 +89,8 @@ class Earlier[T]:
 
         `name` is the record's key inside its file, if that differs from `key`.
         """
+        if not self._uris:  # A first run looks up every record.
+            return None
         at = int(np.searchsorted(self._keys_N, np.uint64(key)))
         if at == len(self._keys_N) or int(self._keys_N[at]) != key:
             return None

@@ -96,8 +96,11 @@ _CONTEXT = 24
 
 def find_emails(text: str) -> Iterator[Span]:
     """Yield the spans of the e-mail addresses in a text, in order, including `name [at] host [dot] org`."""
-    if _HAS_AT.search(text):
-        spans = (found.span("address") for found in _EMAIL.finditer(text))
+    # No address spans two lines, so the slow pattern only reads the lines that may have one.
+    end = 0
+    while mark := _HAS_AT.search(text, end):
+        start, end = text.rfind("\n", 0, mark.start()) + 1, text.find("\n", mark.end()) + 1 or len(text)
+        spans = (found.span("address") for found in _EMAIL.finditer(text, start, end))
         yield from (span for span in spans if not _CODE.match(text[span[0] : span[1] + 2]))
 
 

@@ -14,6 +14,7 @@ import numpy.typing as npt
 
 from nextscale.jobs.common.media.text_checks.sentences import SENTENCE_END
 from nextscale.jobs.common.media.words import fold
+from nextscale.jobs.curate.text.minhash import compute_minhashes
 from nextscale.jobs.ingest.sources import Turn
 
 SENTENCES = "sentence_hashes"
@@ -37,14 +38,16 @@ def hash_sentences(turns: Sequence[Turn]) -> bytes:
     return np.array(sorted(hashes), "<u8").tobytes()
 
 
-def select_own_sentences(dialogues: Sequence[bytes]) -> list[list[bytes]]:
-    """Return the hashes of each dialogue's sentences that are not shared.
+def compute_own_signatures(dialogues: Sequence[bytes]) -> list[bytes]:
+    """Return the MinHash signature of each dialogue's sentences that are not shared.
 
     A dialogue that has only shared sentences gets one item, which stands for their combination.
     """
     hashes, counts = np.unique(_read(b"".join(dialogues)), return_counts=True)
     own = (one[counts[np.searchsorted(hashes, one)] < _MIN_SHARING] for one in map(_read, dialogues))
-    return [[one.tobytes() for one in some] or [whole] for some, whole in zip(own, dialogues, strict=True)]
+    sets = [[one.tobytes() for one in some] or [whole] for some, whole in zip(own, dialogues, strict=True)]
+    digests = b"".join(hashlib.sha1(item).digest()[:4] for items in sets for item in items)
+    return compute_minhashes(np.frombuffer(digests, "<u4"), np.fromiter(map(len, sets), np.int64))
 
 
 def compare_answers(first: bytes, second: bytes) -> float:

@@ -24,8 +24,8 @@ from nextscale.jobs.curate.scores.join import with_scores
 from nextscale.jobs.curate.scores.settings import Bounds
 from nextscale.jobs.curate.show import by_reason, show
 from nextscale.jobs.curate.stages import publish_decided
-from nextscale.jobs.curate.text.dialogue_copies import SENTENCES, compare_answers, select_own_sentences
-from nextscale.jobs.curate.text.minhash import compute_minhash, estimate_similarity, find_near_duplicates
+from nextscale.jobs.curate.text.dialogue_copies import SENTENCES, compare_answers, compute_own_signatures
+from nextscale.jobs.curate.text.minhash import estimate_similarity, find_near_duplicates
 from nextscale.jobs.curate.text.rules import RULES
 from nextscale.jobs.curate.text.settings import TextDuplicates, TextFilters, TextFilterSettings
 
@@ -77,8 +77,8 @@ def decide(
             answers = compare_answers(sentences[one], sentences[other])
             return bool(min(whole, answers) >= duplicates.min_similarity)
 
-        own = select_own_sentences([sentences[row] for row in rows])
-        return find_near_duplicates(list(map(compute_minhash, own)), duplicates.min_similarity, is_copy)
+        own = compute_own_signatures([sentences[row] for row in rows])
+        return find_near_duplicates(own, duplicates.min_similarity, is_copy)
 
     firsts: dict[int, int] = {}
     for reason, find, among in (

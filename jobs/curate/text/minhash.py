@@ -1,19 +1,18 @@
 """Compute MinHash signatures (Broder, 1997), and find near duplicates among them.
 
-Signatures are stored, so their values must never change. They equal those of datasketch's scheme `affine32`
-with the seed 1. That library handles one Python object at a time, and importing it loads SciPy.
+For the same hashes of the items, the signatures equal those of datasketch's scheme `affine32` with the seed
+1. That library handles one Python object at a time, and importing it loads SciPy.
 
-Shapes: N signatures, P permutations, B bands, I items of a set.
+Shapes: N signatures, P permutations, B bands, I items of all sets.
 """
 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Sequence
-from hashlib import sha1
-from itertools import islice
+from collections.abc import Callable, Sequence
 
 import numpy as np
+import numpy.typing as npt
 
 PERMUTATIONS = 128
 """The number of hashes in a MinHash signature, which estimates similarities to within about 0.04."""
@@ -21,8 +20,8 @@ PERMUTATIONS = 128
 _LSH_RECALL = 0.99
 """The target recall of MinHash LSH: the fraction of pairs at the similarity threshold that it proposes."""
 
-_BATCH_ITEMS = 2048
-"""The number of items that are permuted at once, which bounds the memory for a book."""
+_BLOCK_VALUES = 1 << 17
+"""The number of permuted values up to which several permutations are applied at once, to save calls."""
 
 # NumPy guarantees that the values of `RandomState` never change. An odd factor makes a map a permutation.
 _RANDOM = np.random.RandomState(1)
@@ -30,19 +29,24 @@ _FACTORS_P = 2 * _RANDOM.randint(0, 1 << 31, PERMUTATIONS, dtype=np.uint32) + 1
 _OFFSETS_P = _RANDOM.randint(0, 1 << 32, PERMUTATIONS, dtype=np.uint32)
 
 
-def compute_minhash(items: Iterable[bytes]) -> bytes:
-    """Return the MinHash signature of a set of items, as `PERMUTATIONS` little-endian uint32."""
-    lowest_P, items = np.full(PERMUTATIONS, 2**32 - 1, "<u4"), iter(items)
-    while digests := [sha1(item).digest() for item in islice(items, _BATCH_ITEMS)]:
-        hashes_I = np.frombuffer(b"".join(digests), "<u4")[::5]  # the first 4 of each digest's 20 bytes
-        # These three lines are the finaliser of MurmurHash3.
-        hashes_I = (hashes_I ^ hashes_I >> 16) * 0x85EBCA6B
-        hashes_I = (hashes_I ^ hashes_I >> 13) * 0xC2B2AE35
-        hashes_I ^= hashes_I >> 16
-        permuted_IP = hashes_I[:, None] * _FACTORS_P
-        permuted_IP += _OFFSETS_P
-        np.minimum(lowest_P, permuted_IP.min(axis=0), out=lowest_P)
-    return lowest_P.tobytes()
+def compute_minhashes(hashes_I: npt.NDArray[np.uint32], sizes_N: npt.NDArray[np.int64]) -> list[bytes]:
+    """Return the MinHash signature of each of several sets, as `PERMUTATIONS` little-endian uint32.
+
+    Args:
+        hashes_I: the hashes of the items, set after set.
+        sizes_N: the number of items in each set, which is at least 1.
+    """
+    # These three lines are the finaliser of MurmurHash3.
+    hashes_I = (hashes_I ^ hashes_I >> 16) * 0x85EBCA6B
+    hashes_I = (hashes_I ^ hashes_I >> 13) * 0xC2B2AE35
+    hashes_I ^= hashes_I >> 16
+    starts_N, lowest_PN = sizes_N.cumsum() - sizes_N, np.empty((PERMUTATIONS, len(sizes_N)), "<u4")
+    step = 1 + _BLOCK_VALUES // max(1, len(hashes_I))
+    for block in (slice(first, first + step) for first in range(0, PERMUTATIONS, step)):
+        permuted_PI = _FACTORS_P[block, None] * hashes_I
+        permuted_PI += _OFFSETS_P[block, None]
+        lowest_PN[block] = np.minimum.reduceat(permuted_PI, starts_N, axis=1)
+    return [one.tobytes() for one in lowest_PN.T]
 
 
 def estimate_similarity(first: bytes, second: bytes) -> float:

@@ -1,17 +1,11 @@
-"""The stage text/scored: measure every text of a drop, holding one text in memory at a time.
-
-The measures are the statistics for Gopher's quality and repetition rules (Rae et al., arXiv 2112.11446,
-appendix A1), and a MinHash signature of the text's word n-grams (Broder, 1997). No thresholds are applied
-here.
-"""
+"""The stage text/scored: measure every text of a drop. No thresholds are applied here."""
 
 from __future__ import annotations
 
 import hashlib
 import json
-from collections import Counter
-from itertools import filterfalse, pairwise, repeat
-from typing import Any, Final
+from collections.abc import Iterable, Iterator
+from typing import Final
 
 import pyarrow as pa
 
@@ -20,11 +14,12 @@ from nextscale.infra.outputs.catalogue import MEASURED_FIELDS, count_rows
 from nextscale.infra.outputs.document import sample_id
 from nextscale.infra.outputs.manifest import Manifest
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.common.media.words import fold_each, stands_alone, words
+from nextscale.jobs.common.runtime.attempts import die
 from nextscale.jobs.curate.catalogue import kept_rows
-from nextscale.jobs.curate.stages import SUFFIX, Measures, measure
+from nextscale.jobs.curate.originals import cut
+from nextscale.jobs.curate.stages import SUFFIX, Measures, Row, measure
 from nextscale.jobs.curate.text.dialogue_copies import SENTENCES, hash_sentences
-from nextscale.jobs.curate.text.minhash import compute_minhash
+from nextscale.jobs.curate.text.measures import measure_texts
 from nextscale.jobs.curate.text.settings import TextScoreSettings
 from nextscale.jobs.ingest.sources import ChatRecord, TextRecord
 from nextscale.jobs.ingest.sources.large_files import split_large_file
@@ -48,7 +43,7 @@ SCORES_SCHEMA = pa.schema(
         ("ellipsis_lines", pa.float64()),
         ("repeated_lines", pa.float64()),
         ("top_phrase", pa.float64()),  # fraction of characters in the most frequent word pair, if repeated
-        ("signature", pa.binary()),  # see `compute_minhash`
+        ("signature", pa.binary()),  # see `compute_minhashes`
     ]
 )
 """The schema of the text measures, one row per record. `reason` is set only if the source reports one."""
@@ -58,25 +53,11 @@ _DIALOGUE_FIELDS = (pa.field("turns", pa.int64()), pa.field(SENTENCES, pa.binary
 
 OPENING_CHARACTERS = 120
 
-SHINGLE_WORDS = 5
+_BATCH_CHARACTERS = 1 << 21
+"""The number of characters that are measured at once. A larger batch has fewer distinct words per text."""
 
-_STOP_WORDS = frozenset({"the", "be", "to", "of", "and", "that", "have", "with", "is", "are", "a", "in"})
-_STOP_PHRASES = (
-    *("的", "是", "在", "不", "有", "和"),  # Chinese
-    *("の", "に", "は", "を", "が", "と", "で"),  # Japanese
-    *("ที่", "และ", "ใน", "เป็น", "ของ"),  # Thai
-    *("ທີ່", "ແລະ", "ໃນ", "ເປັນ", "ຂອງ"),  # Lao
-    *("និង", "នៅ", "ជា", "ដែល", "ក្នុង"),  # Khmer
-    *("သည်", "ကို", "များ", "နှင့်", "တွင်"),  # Burmese
-)
-"""The stop words of scripts without spaces between words. They are matched anywhere in the text."""
-
-_USUAL_LENGTH = 5
-"""The word length that is assumed for a character which counts as a whole word, as in Chinese."""
-
-_PUNCTUATION = ".,;:!?\"'()[]。、「」『』《》"
-_BULLETS = ("-", "*", "•", "‣", "·")
-_ELLIPSES = ("...", "…")
+_TEXT = "unmeasured_text"
+"""The key under which a row carries its text from `_describe_record` to `_add_measures`."""
 
 
 def run(spec: JobSpec[TextScoreSettings], report: Reporter) -> Manifest:
@@ -93,20 +74,21 @@ def measures(settings: TextScoreSettings) -> Measures[TextRecord]:
     return Measures(
         TextRecord,
         lambda shard: read_texts(settings.source, shard, settings.max_bytes),
-        lambda record, shard: score_row(record, shard.name, shard.part),
+        lambda record, shard: _describe_record(record, shard.name, shard.part),
         SCORES_SCHEMA,
+        complete=_add_measures,
         split_shard=lambda shard: split_large_file(settings.source, shard, settings.max_bytes),
         optional=_DIALOGUE_FIELDS,
     )
 
 
-def score_row(record: TextRecord, shard: str, part: str) -> dict[str, Any]:
-    """Measure a record's text, and return its row in `SCORES_SCHEMA`.
+def _describe_record(record: TextRecord, shard: str, part: str) -> Row:
+    """Return a record's row in `SCORES_SCHEMA`, with its text in place of the statistics and the signature.
 
-    The row of a record without a text has a reason and no measures.
+    The row of a record without a text has a reason instead.
     """
     subset = "/".join(filter(None, (part, record.subset)))
-    row: dict[str, Any] = {"source": record.source, "reason": None, "shard": shard, "subset": subset}
+    row: Row = {"source": record.source, "reason": None, "shard": shard, "subset": subset}
     if record.text is None:
         reason = record.reason or "no_text"
         id_ = sample_id(FAMILY, [b"", record.source.encode()])
@@ -121,7 +103,20 @@ def score_row(record: TextRecord, shard: str, part: str) -> dict[str, Any]:
         "sha256": hashlib.sha256(data).hexdigest(),
         "opening": " ".join(text[: 2 * OPENING_CHARACTERS].split())[:OPENING_CHARACTERS],
     }
-    return row | known | measure_text(text) | {"characters": len(record.text)}
+    return row | known | {"characters": len(record.text), _TEXT: text}
+
+
+def _add_measures(rows: Iterable[Row]) -> Iterator[Row]:
+    """Yield the rows, and replace each text by its measures. One batch of texts is in memory at a time."""
+    for batch in cut(rows, lambda row: len(row.get(_TEXT, "")), _BATCH_CHARACTERS):
+        unmeasured = [row for row in batch if _TEXT in row]
+        try:
+            measured = measure_texts([row.pop(_TEXT) for row in unmeasured])
+        except MemoryError:
+            die()
+        for row, values in zip(unmeasured, measured, strict=True):
+            row |= values | {"characters": row["characters"]}
+        yield from batch
 
 
 def _content(record: TextRecord) -> bytes:
@@ -131,51 +126,6 @@ def _content(record: TextRecord) -> bytes:
     return (record.text or "").encode()
 
 
-def _is_same(row: dict[str, Any], record: TextRecord) -> bool:
+def _is_same(row: Row, record: TextRecord) -> bool:
     """Return whether a re-read text still has the checksum that was stored when it was measured."""
     return record.text is not None and hashlib.sha256(_content(record)).hexdigest() == row["sha256"]
-
-
-def measure_text(text: str) -> dict[str, Any]:
-    """Compute a text's quality statistics and MinHash signature: `SCORES_SCHEMA` from `characters` onwards.
-
-    The statistics of an empty text are 0.
-    """
-    # Built-in functions are mapped over the words, because a step in Python for each word is far slower.
-    found = words(text)
-    lowered = list(map(str.casefold, found))
-    lines = list(filter(None, map(str.strip, text.splitlines())))
-    count, line_count = max(1, len(found)), max(1, len(lines))
-    symbols = text.count("#") + sum(map(text.count, _ELLIPSES))
-    alone = list(filter(stands_alone, filterfalse(str.isascii, found)))
-    letterless = sum(not any(map(str.isalpha, word)) for word in filterfalse(str.isalpha, found))
-    return {
-        "characters": len(text),
-        "words": len(found),
-        "word_length": (len("".join(found)) - len("".join(alone)) + _USUAL_LENGTH * len(alone)) / count,
-        "symbols": symbols / count,
-        "alphabetic": (len(found) - letterless) / count,
-        "stop_words": len(_STOP_WORDS.intersection(map(str.strip, lowered, repeat(".,;:!?"))))
-        + sum(map(text.__contains__, _STOP_PHRASES)),
-        "bullet_lines": sum(map(str.startswith, lines, repeat(_BULLETS))) / line_count,
-        "ellipsis_lines": sum(map(str.endswith, lines, repeat(_ELLIPSES))) / line_count,
-        "repeated_lines": (len(lines) - len(set(lines))) / line_count,
-        "top_phrase": _top_phrase(lowered, len(text)),
-        "signature": _signature(found),
-    }
-
-
-def _top_phrase(lowered: list[str], characters: int) -> float:
-    """Return the fraction of characters in all occurrences of the most frequent word pair, as in Gopher."""
-    pairs = Counter(pairwise(lowered))
-    if (number := max(pairs.values(), default=0)) < 2:
-        return 0.0
-    first, second = min(pair for pair, occurrences in pairs.items() if occurrences == number)
-    return number * (len(first) + len(second) + (0 if stands_alone(first) else 1)) / characters
-
-
-def _signature(found: list[str]) -> bytes:
-    """Return the MinHash signature of a text's word 5-grams, ignoring case and surrounding punctuation."""
-    plain = list(map(str.encode, map(str.strip, fold_each(found), repeat(_PUNCTUATION))))
-    runs = zip(*(plain[n:] for n in range(SHINGLE_WORDS)), strict=False)
-    return compute_minhash(map(b" ".join, runs if len(plain) >= SHINGLE_WORDS else [plain]))

@@ -25,6 +25,7 @@ from nextscale.jobs.curate.pictures import measures as image_measures
 from nextscale.jobs.curate.pictures.settings import ScoreSettings
 from nextscale.jobs.curate.stages import Measures, measure
 from nextscale.jobs.curate.text import score as text_measures
+from nextscale.jobs.curate.text.measures import measure_texts
 from nextscale.jobs.ingest.sources import PageRecord
 from nextscale.jobs.ingest.sources.read import read_pages
 
@@ -118,7 +119,7 @@ def measure_page(page: PageRecord, max_pixels: int) -> Row:
     largest = max(decoded, key=lambda image: image["width"] * image["height"], default={})
     return (
         row
-        | text_measures.measure_text(_MARKS.sub("", page.text or ""))
+        | measure_texts([_MARKS.sub("", page.text or "")])[0]
         | {
             "sample_id": hash_content(text, decoded),
             "opening": format_opening(text),

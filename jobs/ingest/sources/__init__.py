@@ -29,7 +29,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 from dataclasses import dataclass, field
-from typing import Any, Literal
+from typing import Any, Literal, Self
 
 from nextscale.infra.families import SOURCE_SPECS, RecordKind
 from nextscale.infra.files.text import decode_text
@@ -55,6 +55,16 @@ class Selectable:
     """The use of the record's split in its dataset, if that has an effect; see `infra.outputs.splits`."""
     cells: Mapping[str, Any] | None = field(default=None, compare=False, repr=False)
     """The columns of the record's row, which a reader passes on to the selection. Later stages get None."""
+
+    def with_fields(self, **changes: Any) -> Self:
+        """Return a copy with some fields changed.
+
+        Each record is copied several times while it is read, and `dataclasses.replace` is five times slower.
+        """
+        copy = object.__new__(type(self))
+        vars(copy).update(vars(self), **changes)
+        assert len(vars(copy)) == len(vars(self)), f"an unknown field among {list(changes)}"
+        return copy
 
 
 @dataclass(frozen=True)

@@ -69,6 +69,7 @@ A module is imported only when a source needs it.
 
 SAMPLE_ROWS = 256
 _ANY_SIZE = 1 << 30
+_CAPTIONED = (Record, VideoRecord, Link)
 
 
 class Reader(Protocol):
@@ -229,14 +230,11 @@ def _select[N: AnyRecord | Link](source: OneSource, shard: Shard, records: Itera
 def _without_marks[N: AnyRecord | Link](record: N) -> N:
     """Return a record without the markers of other tools in its caption, or in those of its spans."""
     changes: dict[str, Any] = {}
-    if (
-        isinstance(record, Record | VideoRecord | Link)
-        and (text := remove_marks(record.caption)) != record.caption
-    ):
+    if isinstance(record, _CAPTIONED) and (text := remove_marks(record.caption)) != record.caption:
         changes["caption"] = text
     if isinstance(record, SpannedVideo):
         changes["spans"] = tuple(replace(one, caption=remove_marks(one.caption)) for one in record.spans)
-    return cast(N, replace(cast(Any, record), **changes)) if changes else record
+    return cast(N, record.with_fields(**changes)) if changes else record
 
 
 def _with_locations(shard: Shard, root: Root) -> Shard:
@@ -253,6 +251,6 @@ def _with_names[N: AnyRecord | Link](record: N, root: Root) -> N:
     named: dict[str, str] = {"source": root.name(record.source)}
     if record.detail is not None:
         named["detail"] = root.names_in(record.detail)
-    if isinstance(record, Record | VideoRecord | Link) and record.group is not None:
+    if isinstance(record, _CAPTIONED) and record.group is not None:
         named["group"] = root.name(record.group)
-    return cast(N, replace(cast(Any, record), **named))
+    return cast(N, record.with_fields(**named))

@@ -155,7 +155,8 @@ def _score_sample(found: Survey, measures: Measures[Any], job: str) -> tuple[pa.
     seconds = read_rates().of(job).count_core_seconds(Amounts(1, size.kilobytes / 1e3, size.megapixels))
     seconds = max(seconds, _SECONDS_PER_MEGAPIXEL * size.megapixels)
     count = max(_MIN_DECODED, min(int(_DECODING_SECONDS / seconds), _count_readable(size)))
-    rows = [measures.row(*one) for one in sample_records(measures.read, found.shards, count)]
+    sample = sample_records(measures.read, found.shards, count)
+    rows = list(measures.complete(measures.row(*one) for one in sample))
     readable: Sequence[dict[str, Any]] = [row for row in rows if row["reason"] is None]
     table = pa.Table.from_pylist(readable, schema=measures.full_schema)
     return table, _estimate_fraction(len(readable), len(rows))

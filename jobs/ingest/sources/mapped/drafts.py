@@ -77,7 +77,7 @@ class Draft:
     def reject(self, reason: str, detail: str | None) -> Draft:
         """Return a draft of the same record that has a rejection reason and nothing to load."""
         emptied = {"turns": ()} if isinstance(self.record, DialogueRecord) else {}
-        return Draft(replace(cast(Any, self.record), reason=reason, detail=detail, **emptied))
+        return Draft(self.record.with_fields(reason=reason, detail=detail, **emptied))
 
 
 def draft_records(row: TableRow, columns: Columns, root: str, views: int = 1) -> list[Draft]:

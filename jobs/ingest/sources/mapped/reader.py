@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from itertools import groupby
 from operator import attrgetter
-from typing import Any, cast
+from typing import cast
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
@@ -206,7 +206,7 @@ def _drafts(source: AnyTableSource, shard: Shard) -> Iterator[Draft]:
     for row in iter_shard(shard.files[0], shard.start, source.shard_records, source.columns.names()):
         for draft in draft_records(row, source.columns, _folder(source), views):
             # Rows are selected before their images are loaded or downloaded.
-            record = selector.select(replace(cast(Any, draft.record), cells=row.cells))
+            record = selector.select(draft.record.with_fields(cells=row.cells))
             if record.split != TEST or _urls(draft):
                 record = reject_left_out(record)
             yield Draft(record) if record.reason else replace(draft, record=record)

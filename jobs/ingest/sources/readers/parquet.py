@@ -283,4 +283,4 @@ def _map_row(source: LlavaOneVisionSource | MegaMathSource, row: TableRow, max_b
         (draft,) = draft_records(row, _MAPPINGS[type(source)], "")
     else:
         draft = draft_dialogue(row, llava_json.COLUMNS, null_is_text=True)
-    return replace(Loader(source.uri, (), max_bytes).load(draft), cells=row.cells)
+    return Loader(source.uri, (), max_bytes).load(draft).with_fields(cells=row.cells)

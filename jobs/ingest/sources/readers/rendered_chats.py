@@ -29,6 +29,8 @@ def split_rendered_chat(text: str) -> list[dict[str, str]] | None:
     """
     begin = _BEGIN.match(text)
     assert begin
+    if not text.startswith(("<", "["), begin.end()):  # This spares most texts five more patterns.
+        return None
     header = next((one for one in _HEADERS if one.match(text, begin.end())), None)
     if header is None:
         return None

@@ -7,7 +7,6 @@ are read one at a time, and a line over the size limit is never held in memory.
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from dataclasses import replace
 from functools import lru_cache, partial
 from itertools import islice
 from typing import Any
@@ -86,7 +85,7 @@ def map_rows(
         if row.reason:
             yield TextRecord(row.place, reason=row.reason, detail=row.detail)
         else:
-            yield replace(record(row.place, row.cells), cells=row.cells)
+            yield record(row.place, row.cells).with_fields(cells=row.cells)
 
 
 def may_have_rows(

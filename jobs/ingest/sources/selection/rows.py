@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping
-from dataclasses import replace
 from typing import Any, TypeVar, cast
 
 from nextscale.infra.outputs.splits import OTHER, REASONS, TEST
@@ -39,11 +38,8 @@ class RowSelector:
         self._where_by_table = {one.uri: add_class_numbers(source.where, read_schema(one)) for one in tables}
         facts = ((file.uri, facts_of(file)) for file in shard.files)
         self._facts = {uri: own for uri, own in facts if "split" in own or "split_by" in own}
-
-    @property
-    def needs_cells(self) -> bool:
+        self.needs_cells = bool(self._where) or any("split_by" in own for own in self._facts.values())
         """Whether the outcome depends on a row's other columns, which a reader may otherwise skip."""
-        return bool(self._where) or any("split_by" in facts for facts in self._facts.values())
 
     def select(self, record: R) -> R:
         """Return a record with its split and without its cells, and with a reason if it fails a condition."""
@@ -56,7 +52,7 @@ class RowSelector:
             changes["split"] = split
         if not record.reason and (failure := find_failure(where, cells)):
             changes |= {"reason": FAILS_CONDITION, "detail": failure} | _empty_content(record)
-        return cast(R, replace(cast(Any, record), **changes)) if changes else record
+        return cast(R, record.with_fields(**changes)) if changes else record
 
 
 def _find_for_file[V](location: str, values: Mapping[str, V], default: V) -> V:
@@ -75,7 +71,7 @@ def reject_left_out[R: AnyRecord | Link](record: R) -> R:
         return record
     is_compared = record.split == TEST and not hasattr(record, "url")
     changes = {"reason": REASONS[record.split], "detail": _UNUSED_SPLIT}
-    return cast(R, replace(cast(Any, record), **changes, **({} if is_compared else _empty_content(record))))
+    return cast(R, record.with_fields(**changes, **({} if is_compared else _empty_content(record))))
 
 
 def has_content(record: AnyRecord) -> bool:

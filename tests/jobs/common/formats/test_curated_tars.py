@@ -1,6 +1,7 @@
 import hashlib
 import io
 import random
+import tarfile
 from pathlib import Path
 
 import pytest
@@ -18,7 +19,13 @@ from nextscale.jobs.common.formats.curated_tars import (
     iter_unit,
     tar_bytes,
 )
-from nextscale.jobs.common.formats.tar_index import DamagedTarError, find_damaged, index_files, unpack_files
+from nextscale.jobs.common.formats.tar_index import (
+    DamagedTarError,
+    find_damaged,
+    index_files,
+    pack_files,
+    unpack_files,
+)
 from nextscale.jobs.common.formats.tar_reader import CuratedTar, StoredImages
 from nextscale.jobs.common.media.images import MAX_PIXELS, DecodeError
 
@@ -124,3 +131,18 @@ def test_a_picture_that_curation_accepted_is_decoded_however_large() -> None:
 def test_a_picture_larger_than_its_document_says_is_not() -> None:
     with pytest.raises(DecodeError, match="too_many_pixels"):
         first_picture(*pictured(Image.new("1", (20, 30)), 20, 29))
+
+
+def test_a_packed_tar_has_the_bytes_that_tarfile_writes() -> None:
+    rng = random.Random(0)
+    for count in range(24):
+        sizes = rng.choices([0, 1, 511, 512, 513, 8704, 70_000], k=count)
+        files = [("~" * rng.choice([1, 21, 100]), rng.randbytes(size)) for size in sizes]
+        with tarfile.open(fileobj=(expected := io.BytesIO()), mode="w") as tar:
+            for name, data in files:
+                (member := tarfile.TarInfo(name)).size = len(data)
+                tar.addfile(member, io.BytesIO(data))
+        assert pack_files(files) == expected.getvalue()
+    for name in ("a" * 101, "é"):
+        with pytest.raises(ValueError, match=r"does not fit|ascii"):
+            pack_files([(name, b"")])

@@ -9,6 +9,7 @@ from typing import Any
 import pyarrow as pa
 import pytest
 from pydantic import ValidationError
+from text_curation import score_texts
 
 from nextscale.assets.checks import Check, Published, thresholds_hold
 from nextscale.assets.curate.text import MIXTURE
@@ -16,7 +17,6 @@ from nextscale.infra.outputs.catalogue import BASE_FIELDS, Counts
 from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.jobs.curate.text.filter import decide
 from nextscale.jobs.curate.text.rules import RULES
-from nextscale.jobs.curate.text.score import SCORES_SCHEMA, score_row
 from nextscale.jobs.curate.text.settings import (
     TextCuration,
     TextDuplicates,
@@ -24,7 +24,6 @@ from nextscale.jobs.curate.text.settings import (
     TextFilterSettings,
     TextMixSettings,
 )
-from nextscale.jobs.ingest.sources import TextRecord
 from nextscale.jobs.ingest.sources.settings import TextJsonlSource
 from nextscale.jobs.sample_data.scenes.texts import write_text
 
@@ -59,8 +58,7 @@ def verdict(check: Check, output: Published) -> bool:
 def filtered() -> pa.Table:
     """A catalogue of text/filtered, of sixty texts and one that is too short."""
     texts = [*(write_text(3, n).text for n in range(60)), "Short."]
-    rows = [score_row(TextRecord(f"x#{n:06d}", text), "s", "") for n, text in enumerate(texts)]
-    return decide(pa.Table.from_pylist(rows, schema=SCORES_SCHEMA), FILTERS, TextDuplicates())
+    return decide(score_texts(texts), FILTERS, TextDuplicates())
 
 
 def test_thresholds_hold_for_what_was_decided(filtered: pa.Table, tmp_path: Path) -> None:

@@ -5,21 +5,15 @@ from __future__ import annotations
 import random
 from collections import Counter
 
-import pyarrow as pa
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
+from text_curation import score_texts
 
 from nextscale.jobs.curate.text.filter import decide
+from nextscale.jobs.curate.text.measures import SHINGLE_WORDS, measure_texts
 from nextscale.jobs.curate.text.minhash import estimate_similarity
-from nextscale.jobs.curate.text.score import (
-    SCORES_SCHEMA,
-    SHINGLE_WORDS,
-    measure_text,
-    score_row,
-)
 from nextscale.jobs.curate.text.settings import TextDuplicates, TextFilters
-from nextscale.jobs.ingest.sources import TextRecord
 from nextscale.jobs.sample_data.scenes.texts import FLAWS, write_text
 
 FILTERS = TextFilters(min_words=30)
@@ -48,13 +42,8 @@ EXPECTED = {
 """The reason that a flaw is to be rejected for."""
 
 
-def scores(texts: list[str]) -> pa.Table:
-    rows = [score_row(TextRecord(f"x#{n:06d}", text), "s", "") for n, text in enumerate(texts)]
-    return pa.Table.from_pylist(rows, schema=SCORES_SCHEMA)
-
-
 def reasons(texts: list[str], filters: TextFilters = FILTERS) -> list[str | None]:
-    found: list[str | None] = decide(scores(texts), filters, TextDuplicates())["reason"].to_pylist()
+    found: list[str | None] = decide(score_texts(texts), filters, TextDuplicates())["reason"].to_pylist()
     return found
 
 
@@ -147,7 +136,7 @@ def test_signatures_estimate_the_similarity_of_runs_of_words(seed: int, changes:
     other = list(words)
     for _ in range(changes):
         other[rng.randrange(len(other))] = f"x{rng.randrange(5000)}"
-    one, two = (measure_text(" ".join(w))["signature"] for w in (words, other))
+    one, two = (measure_texts([" ".join(w)])[0]["signature"] for w in (words, other))
     sets = [
         {tuple(w[n : n + SHINGLE_WORDS]) for n in range(len(w) - SHINGLE_WORDS + 1)} for w in (words, other)
     ]
@@ -160,11 +149,11 @@ def test_signatures_estimate_the_similarity_of_runs_of_words(seed: int, changes:
 @given(st.text(max_size=400))
 def test_any_text_can_be_measured(text: str) -> None:
     text = text.encode("utf-8", "ignore").decode()
-    found = measure_text(text)
+    found = measure_texts([text])[0]
     assert found["characters"] == len(text)
     shares = [found[name] for name in ("alphabetic", "bullet_lines", "ellipsis_lines", "repeated_lines")]
     assert all(0 <= share <= 1 for share in shares)
-    assert measure_text(text) == found
+    assert measure_texts([text])[0] == found
 
 
 @pytest.mark.integration
@@ -179,7 +168,7 @@ def test_near_duplicates_at_the_limit_are_found() -> None:
         for place in rng.sample(range(len(words)), 1 + number % 3):
             words[place] = f"of{rng.randrange(4000)}"
         texts.append(" ".join(words))
-    scored = scores(texts)
+    scored = score_texts(texts)
     table = decide(scored, OPEN, TextDuplicates(min_similarity=similarity))
     signatures = scored["signature"].to_pylist()
     kept: list[int] = []
@@ -204,7 +193,7 @@ def test_a_chain_of_small_changes_does_not_pull_in_what_differs() -> None:
         for _ in range(4):
             words[rng.randrange(2, len(words))] = f"other{rng.randrange(5000)}"
         texts.append(" ".join(words))
-    table = decide(scores(texts), FILTERS, TextDuplicates(min_similarity=0.8))
+    table = decide(score_texts(texts), FILTERS, TextDuplicates(min_similarity=0.8))
     kept = [n for n, status in enumerate(table["status"].to_pylist()) if status == "kept"]
     assert len(kept) >= 3, "far ends of the chain are different texts"
     ids = table["sample_id"].to_pylist()
@@ -214,6 +203,6 @@ def test_a_chain_of_small_changes_does_not_pull_in_what_differs() -> None:
 def test_an_exact_copy_of_a_near_duplicate_names_the_kept_text():
     rng = random.Random(2)
     text = " ".join(["the", "of", *(f"word{rng.randrange(5000)}" for _ in range(200))])
-    table = decide(scores([text, f"{text} again", f"{text} again"]), FILTERS, TextDuplicates())
+    table = decide(score_texts([text, f"{text} again", f"{text} again"]), FILTERS, TextDuplicates())
     assert table["reason"].to_pylist() == [None, "near_duplicate", "exact_duplicate"]
     assert table["duplicate_of"].to_pylist() == [None, *[table["sample_id"][0].as_py()] * 2]

@@ -5,17 +5,28 @@ from __future__ import annotations
 import random
 import sys
 import unicodedata
+import zlib
 from collections import Counter
 from itertools import pairwise
+from pathlib import Path
 from typing import Any
 
+import numpy as np
 import pytest
 import regex
 from datasketch import MinHash, MinHashLSH
+from text_curation import Curation
 
+from nextscale.infra.job import JobSpec
+from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.media.words import fold, fold_each, words
-from nextscale.jobs.curate.text.minhash import compute_minhash, find_near_duplicates
-from nextscale.jobs.curate.text.score import measure_text
+from nextscale.jobs.curate import stages
+from nextscale.jobs.curate.catalogue import read_catalogue
+from nextscale.jobs.curate.text import score
+from nextscale.jobs.curate.text.measures import measure_texts
+from nextscale.jobs.curate.text.minhash import compute_minhashes, find_near_duplicates
+from nextscale.jobs.curate.text.settings import TextScoreSettings
+from nextscale.jobs.ingest.sources.settings import TextJsonlSource
 
 ALONE = r"[\p{Han}\p{Hiragana}\p{Bopomofo}\p{Yi}\p{Line_Break=Complex_Context}]"
 WORD = regex.compile(rf"{ALONE}\p{{M}}*\p{{P}}*|(?:(?!{ALONE})\S)+", regex.V1)
@@ -40,6 +51,8 @@ ASCII = [
     "\n",
     "\r\n",
     "\t",
+    "\v\f\x1c",
+    "\0",
 ]
 ACCENTS = [*"éßİŉΣς\u0301\xa8\ufb01\uff21\u2019\u2011\xad\u200b\xa0\x85\u2028…•²\ufdfa", "한", "\u1161"]
 SPACELESS = [*"的中文。「のカ\u3000\x1c\x1f\u02ea\U00020000", "ที่"]
@@ -50,8 +63,16 @@ def fold_plainly(text: str) -> str:
     return " ".join(unicodedata.normalize("NFKC", folded).translate(SPELLINGS).split())
 
 
-def hash_plainly(items: list[bytes]) -> MinHash:
-    signature = MinHash(128, scheme="affine32")
+def hash_shingle(shingle: list[str]) -> int:
+    value, hashes = 0, [zlib.crc32(word.encode(), 1) for word in shingle]
+    for one in hashes + [0] * (5 - len(hashes)):
+        value = (value ^ one) * 0x9E3779B97F4A7C15 % 2**64
+        value ^= value >> 32
+    return value % 2**32
+
+
+def hash_plainly(items: list[int]) -> MinHash:
+    signature = MinHash(128, hashfunc=int, scheme="affine32")
     signature.update_batch(items)
     return signature
 
@@ -64,7 +85,7 @@ def measure_plainly(text: str) -> dict[str, Any]:
     (first, second), times = min(pairs.items(), key=lambda one: (-one[1], one[0]), default=(("", ""), 0))
     phrase = first + ("" if regex.match(ALONE, first) else " ") + second
     plain = [fold_plainly(word).strip(".,;:!?\"'()[]。、「」『』《》") for word in found]
-    runs = [" ".join(plain[n : n + 5]).encode() for n in range(max(1, len(plain) - 4))]
+    runs = [hash_shingle(plain[n : n + 5]) for n in range(max(1, len(plain) - 4))]
     return {
         "characters": len(text),
         "words": len(found),
@@ -84,11 +105,44 @@ def measure_plainly(text: str) -> dict[str, Any]:
 @pytest.mark.parametrize("pieces", [ASCII, ASCII + ACCENTS, ASCII + ACCENTS + SPACELESS])
 def test_measures_equal_the_reference(pieces: list[str]) -> None:
     rng = random.Random(0)
-    for length in (*range(20), *rng.choices(range(200), k=80), 12_000):
-        text = "".join(rng.choices(pieces, k=length))
-        assert measure_text(text) == measure_plainly(text), ascii(text)
+    lengths = (*range(20), *rng.choices(range(200), k=80), 0, 3, 12_000)
+    texts = ["".join(rng.choices(pieces, k=length)) for length in lengths]
+    for text, measures in zip(texts, measure_texts(texts), strict=True):
+        assert measures == measure_plainly(text) == measure_texts([text])[0], ascii(text)
         assert fold(text) == fold_plainly(text)
-    assert measure_text(text[:6000])["signature"] != measure_plainly(text)["signature"]
+    assert measure_texts([text[:6000]])[0]["signature"] != measures["signature"]
+    assert measure_texts([]) == []
+
+
+def test_an_old_output_that_is_repeated_takes_no_rows_of_the_old_code(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    """Old and new signatures in one drop would hide its near duplicates."""
+    monkeypatch.setattr(stages, "run_units", lambda _, units, work, *__, **___: list(map(work, units)))
+    (file := tmp_path / "texts/a.jsonl").parent.mkdir()
+    file.write_text('{"text": "the cat"}')
+    curation = Curation(tmp_path, source := TextJsonlSource(uri=str(file.parent)))
+
+    def read_signature(name: str, **versions: Any) -> bytes:
+        spec = JobSpec(
+            asset="text/scored",
+            partition="text-0000",
+            fingerprint="0" * 16,
+            seed=0,
+            inputs={"raw/text": list(curation.raw.values())},
+            output=str(tmp_path / name),
+            cache=str(tmp_path / "cache"),
+            settings=TextScoreSettings(source=source, max_bytes=100),
+            **versions,
+        )
+        score.run(spec, SilentReporter())
+        return read_catalogue(spec.output)["signature"][0].as_py()
+
+    with monkeypatch.context() as old_code:
+        old_code.setattr(score, "measure_texts", lambda _: [{"signature": b"old"}])
+        read_signature("first", version="6")
+    assert read_signature("cached", version="6") == b"old"
+    assert read_signature("repeated", version="6", earlier_versions=("6",)) != b"old"
 
 
 @pytest.mark.integration
@@ -104,7 +158,7 @@ def test_every_character_is_split_and_folded_as_in_the_reference() -> None:
 def test_near_duplicates_equal_those_of_a_plain_index(similarity: float, bands: int, length: int) -> None:
     rng = random.Random(1)
     starts = (rng.randrange(600) for _ in range(120))
-    sets = [[b"%d" % item for item in range(start, start + 60)] for start in starts]
+    sets = [list(range(start, start + 60)) for start in starts]
     index, signatures = MinHashLSH(num_perm=128, params=(bands, length)), list(map(hash_plainly, sets))
     expected: list[int | None] = []
     for row, one in enumerate(signatures):
@@ -113,5 +167,6 @@ def test_near_duplicates_equal_those_of_a_plain_index(similarity: float, bands: 
         if expected[-1] is None:
             index.insert(row, one)
     assert 10 < expected.count(None) < 110
-    assert find_near_duplicates(list(map(compute_minhash, sets)), similarity) == expected
+    ours = compute_minhashes(np.array(sets, np.uint32).ravel(), np.full(len(sets), 60))
+    assert find_near_duplicates(ours, similarity) == expected
     assert find_near_duplicates([], similarity) == []
