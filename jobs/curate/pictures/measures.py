@@ -34,6 +34,7 @@ from nextscale.jobs.curate.pictures.looks import LUMINANCE_SIDE as LUMINANCE_SID
 from nextscale.jobs.curate.pictures.settings import ScoreSettings
 from nextscale.jobs.curate.stages import SUFFIX, Measures
 from nextscale.jobs.ingest.sources import Record
+from nextscale.jobs.ingest.sources.large_files import split_large_files
 from nextscale.jobs.ingest.sources.read import read_pictures
 
 Pixels = npt.NDArray[np.uint8]
@@ -186,6 +187,7 @@ def measures(settings: ScoreSettings, earlier: Sequence[str] = ()) -> Measures[R
         SCORES_SCHEMA,
         HIDDEN,
         optional=(UNPADDED_BOX,),
+        split_shards=lambda shards: split_large_files(settings.source, shards, settings.max_bytes),
     )
 
 

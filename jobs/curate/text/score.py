@@ -22,7 +22,7 @@ from nextscale.jobs.curate.text.dialogue_copies import SENTENCES, hash_sentences
 from nextscale.jobs.curate.text.measures import measure_texts
 from nextscale.jobs.curate.text.settings import TextScoreSettings
 from nextscale.jobs.ingest.sources import ChatRecord, TextRecord
-from nextscale.jobs.ingest.sources.large_files import split_large_file
+from nextscale.jobs.ingest.sources.large_files import split_large_files
 from nextscale.jobs.ingest.sources.read import read_texts
 
 FAMILY: Final = "text"
@@ -77,7 +77,7 @@ def measures(settings: TextScoreSettings) -> Measures[TextRecord]:
         lambda record, shard: _describe_record(record, shard.name, shard.part),
         SCORES_SCHEMA,
         complete=_add_measures,
-        split_shard=lambda shard: split_large_file(settings.source, shard, settings.max_bytes),
+        split_shards=lambda shards: split_large_files(settings.source, shards, settings.max_bytes),
         optional=_DIALOGUE_FIELDS,
     )
 

@@ -23,6 +23,7 @@ from nextscale.jobs.curate.texts.findings import FIELDS, Findings
 from nextscale.jobs.curate.understanding import FAMILY
 from nextscale.jobs.curate.understanding.settings import CheckDialoguesSettings
 from nextscale.jobs.ingest.sources import IMAGE_MARK, DialogueRecord
+from nextscale.jobs.ingest.sources.large_files import split_large_files
 from nextscale.jobs.ingest.sources.mapped.turns import merge_system_prompt, validate_turns
 from nextscale.jobs.ingest.sources.read import read_dialogues
 from nextscale.jobs.ingest.sources.shards import Shard
@@ -56,6 +57,7 @@ def run(spec: JobSpec[CheckDialoguesSettings], report: Reporter) -> Manifest:
         lambda record, shard: _row(record, shard, settings.max_pixels, settings.check_texts),
         SCHEMA,
         hidden=(PIXEL_HASH.name, EMBEDDED_IMAGES.name),
+        split_shards=lambda shards: split_large_files(settings.source, shards, settings.max_bytes),
         optional=(PIXEL_HASH, EMBEDDED_IMAGES, *(FIELDS if settings.check_texts else ())),
     )
     catalogue, files = measure(spec, report, measures, "dialogues")

@@ -25,6 +25,7 @@ from nextscale.jobs.ingest.sources import MAX_CAPTION_BYTES, Record, json_captio
 from nextscale.jobs.ingest.sources.files import is_jsonl
 from nextscale.jobs.ingest.sources.listings.listing import Listing
 from nextscale.jobs.ingest.sources.names import PICTURES, split
+from nextscale.jobs.ingest.sources.readers.texts import iter_rows
 from nextscale.jobs.ingest.sources.settings import JsonlSource
 from nextscale.jobs.ingest.sources.shards import Shard
 from nextscale.jobs.ingest.sources.table_reader import TableRow, iter_table
@@ -33,7 +34,9 @@ from nextscale.jobs.ingest.sources.tabular.values import canonical, json_value
 
 WANTED = ".jsonl files"
 
-_LINE_BYTES = 4 * MAX_CAPTION_BYTES
+LINE_BYTES = 4 * MAX_CAPTION_BYTES
+"""The size above which a line is not parsed."""
+
 _SNAPSHOT = re.compile(r"(?P<repository>.*)/snapshots/[^/]+(/.*)?", re.DOTALL)
 
 
@@ -86,7 +89,7 @@ class _Survey:
         folder = _folder(file.uri)
         # The fingerprints of stored listings depend on this marker.
         more = ["blobs"] if _blobs(folder) else []
-        for row in (one.cells for one in _iter_rows(file.uri)):
+        for row in (one.cells for one in iter_table(file.uri, by_line=True, max_row_bytes=LINE_BYTES)):
             self._keys |= dict.fromkeys(row)
             path = row.get(self._source.image_key)
             with suppress(ValueError):
@@ -116,13 +119,9 @@ class _Survey:
 def read(
     source: JsonlSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
 ) -> Iterator[Record]:
-    """Yield a record per line of the shard's file. A damaged file ends with one `damaged` record."""
-    rows = (row for row in _iter_rows(shard.files[0].uri) if wanted is None or row.place in wanted)
-    return (_record(source, row, max_bytes) for row in rows)
-
-
-def _iter_rows(uri: str) -> Iterator[TableRow]:
-    return iter_table(uri, by_line=True, max_row_bytes=_LINE_BYTES)
+    """Yield a record per line of the shard. A damaged file ends with one `damaged` record."""
+    rows = iter_rows(shard, LINE_BYTES)
+    return (_record(source, row, max_bytes) for row in rows if wanted is None or row.place in wanted)
 
 
 def _record(source: JsonlSource, line: TableRow, max_bytes: int) -> Record:

@@ -25,7 +25,7 @@ from nextscale.jobs.ingest.sources.listings.listing import Listing
 from nextscale.jobs.ingest.sources.mapped.cells import parse_nested
 from nextscale.jobs.ingest.sources.mapped.turns import find_objection, parse_message
 from nextscale.jobs.ingest.sources.readers.rendered_chats import split_rendered_chat
-from nextscale.jobs.ingest.sources.readers.texts import checked, iter_rows, map_rows, may_have_rows
+from nextscale.jobs.ingest.sources.readers.texts import ESCAPES, checked, iter_rows, map_rows, may_have_rows
 from nextscale.jobs.ingest.sources.settings import MessagesSource
 from nextscale.jobs.ingest.sources.shards import Shard
 from nextscale.jobs.ingest.sources.table_copies import find_copies
@@ -76,7 +76,7 @@ def read(
     file, keys = shard.files[0], list_keys(source)
     names = schema.names if is_columnar(file.uri) and (schema := read_schema(file)) else []
     required = [Column(next((one for one in keys if one in names), keys[0]))]
-    rows = iter_rows(shard, max_bytes, keys, required)
+    rows = iter_rows(shard, ESCAPES * max_bytes, keys, required)
     return map_rows(rows, partial(_record, keys=keys, max_bytes=max_bytes), wanted)
 
 

@@ -116,7 +116,7 @@ def list_shards(source: AnyTable, files: Sequence[FileInfo]) -> Listing:
 def read(
     source: AnyTable, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
 ) -> Iterator[AnyRecord]:
-    """Yield a record per row of the shard's file. Rows lost to damage have the reason `not_parquet`.
+    """Yield a record per row of the shard. Rows lost to damage have the reason `not_parquet`.
 
     Raises:
         UserError: a column is missing or has the wrong type.
@@ -133,7 +133,7 @@ def read(
         yield from (_map_row(source, row, max_bytes) for row in rows if wanted is None or row.place in wanted)
         return
     counted = isinstance(source, CommonCatalogSource)
-    for place, row in iter_rows(uri, columns, count=shard.records if counted else None):
+    for place, row in iter_rows(uri, columns, shard.start, shard.records or None):
         if wanted is None or place in wanted:
             yield _picture(source.uri, place, row, max_bytes, columns, keep_caption=counted)
 

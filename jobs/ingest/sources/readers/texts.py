@@ -55,13 +55,13 @@ def read(
 ) -> Iterator[TextRecord]:
     """Yield a text record per line of the shard. A damaged file ends with one `damaged` record."""
     record = partial(_record, key=_key(source), max_bytes=max_bytes)
-    return map_rows(iter_rows(shard, max_bytes), record, wanted)
+    return map_rows(iter_rows(shard, ESCAPES * max_bytes), record, wanted)
 
 
 def iter_rows(
-    shard: Shard, max_bytes: int, expected: Sequence[str] = (), required: Sequence[Column] = ()
+    shard: Shard, max_row_bytes: int, expected: Sequence[str] = (), required: Sequence[Column] = ()
 ) -> Iterator[TableRow]:
-    """Yield the rows of a shard that is a whole file of texts, or a piece of one; see `iter_table`."""
+    """Yield the rows of a shard that is a whole table, or a piece of one; see `iter_table`."""
     file = shard.files[0]
     return iter_table(
         file.uri,
@@ -71,7 +71,7 @@ def iter_rows(
         required=required,
         by_line=True,
         offset=facts_of(file).get("offset", 0),
-        max_row_bytes=ESCAPES * max_bytes,
+        max_row_bytes=max_row_bytes,
     )
 
 

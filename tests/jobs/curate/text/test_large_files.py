@@ -7,8 +7,10 @@ import csv
 import gzip
 import io
 import json
+import lzma
 import random
 from collections.abc import Callable
+from compression import zstd
 from pathlib import Path
 
 import pyarrow as pa
@@ -44,8 +46,15 @@ def write_untidy_lines(rows: list[dict[str, object]]) -> bytes:
     )
 
 
-def write_parquet(columns: dict[str, object]) -> bytes:
-    pq.write_table(pa.table(columns), buffer := io.BytesIO(), row_group_size=7, compression="none")
+def write_parquet(columns: dict[str, object], group_rows: int = 7) -> bytes:
+    pq.write_table(pa.table(columns), buffer := io.BytesIO(), row_group_size=group_rows, compression="none")
+    return buffer.getvalue()
+
+
+def write_arrow(columns: dict[str, object]) -> bytes:
+    table = pa.table(columns)
+    with pa.ipc.new_stream(buffer := io.BytesIO(), table.schema) as writer:
+        writer.write_table(table, 7)
     return buffer.getvalue()
 
 
@@ -64,8 +73,16 @@ FILES: dict[str, tuple[Callable[..., Source], bytes, bool]] = {
     "chats.jsonl": (MessagesSource, write_untidy_lines([{"messages": chat} for chat in CHATS]), True),
     "chats.parquet": (MessagesSource, write_parquet({"messages": CHATS}), True),
     "chats.csv": (MessagesSource, write_csv(), True),
-    "packed.jsonl.gz": (TextJsonlSource, gzip.compress(LINES, 0), False),
-    "wide.jsonl": (TextJsonlSource, ARRAY.decode().encode("utf-16"), False),
+    "packed.jsonl.gz": (TextJsonlSource, gzip.compress(LINES, 0), True),
+    "packed.jsonl.zst": (TextJsonlSource, zstd.compress(LINES), True),
+    "chats.csv.gz": (MessagesSource, gzip.compress(write_csv(), 0), True),
+    "wide.jsonl": (TextJsonlSource, ARRAY.decode().encode("utf-16"), True),
+    "one-group.parquet": (MegaMathSource, write_parquet({"text": TEXTS}, 1000), True),
+    "chats.arrow": (MessagesSource, write_arrow({"messages": CHATS}), True),
+    "cut.arrow": (MessagesSource, write_arrow({"messages": CHATS})[:-999], True),
+    "slow.jsonl.xz": (TextJsonlSource, lzma.compress(LINES), False),
+    "cut.jsonl.gz": (TextJsonlSource, gzip.compress(LINES, 0)[:-99], False),
+    "cut.csv.gz": (MessagesSource, gzip.compress(write_csv(), 0)[:-99], False),
     "cut-array.json": (TextJsonlSource, ARRAY[:-99], False),
     "cut.parquet": (MegaMathSource, write_parquet({"text": TEXTS})[:-99], False),
 }
@@ -78,23 +95,33 @@ def write_source(folder: Path, name: str) -> Source:
     return kind(uri=str(folder / "source"))
 
 
-@pytest.mark.parametrize("piece_bytes", [1, 3000])
+@pytest.mark.parametrize("piece_bytes", [1, 1500])
 @pytest.mark.parametrize("name", FILES)
 def test_the_pieces_have_the_records_of_the_whole_file(
     name: str, piece_bytes: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     source = write_source(tmp_path, name)
     (shard,) = list_shards("text", source)
-    assert large_files.split_large_file(source, shard, MAX_BYTES) == [shard], "a small file stays whole"
+    assert large_files.split_large_files(source, [shard], MAX_BYTES) == [shard], "a small file stays whole"
     monkeypatch.setattr(large_files, "PIECE_BYTES", piece_bytes)
-    pieces = large_files.split_large_file(source, shard, MAX_BYTES)
+    pieces = large_files.split_large_files(source, [shard], MAX_BYTES)
     found = [list(read_texts(source, piece, MAX_BYTES)) for piece in pieces]
     assert [record for some in found for record in some] == list(read_texts(source, shard, MAX_BYTES))
     if FILES[name][2]:
-        assert len(pieces) > 4
+        assert len(pieces) > 3
         assert [piece.records for piece in pieces] == list(map(len, found))
     else:
         assert pieces == [shard]
+
+
+@pytest.mark.parametrize("name", ["packed.jsonl.gz", "one-group.parquet", "chats.arrow"])
+def test_the_more_files_a_drop_has_the_less_often_is_one_decoded(
+    name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    monkeypatch.setattr(large_files, "PIECE_BYTES", 1)
+    (shard,) = list_shards("text", source := write_source(tmp_path, name))
+    counts = [len(large_files.split_large_files(source, [shard] * n, MAX_BYTES)) // n for n in (1, 2, 4, 5)]
+    assert counts == [8, 4, 2, 1]
 
 
 def test_a_file_that_changed_after_its_listing_stays_whole(
@@ -103,7 +130,7 @@ def test_a_file_that_changed_after_its_listing_stays_whole(
     monkeypatch.setattr(large_files, "PIECE_BYTES", 3000)
     (shard,) = list_shards("text", source := write_source(tmp_path, "lines.jsonl"))
     (tmp_path / "source/lines.jsonl").write_bytes(LINES[:-5])
-    assert large_files.split_large_file(source, shard, MAX_BYTES) == [shard]
+    assert large_files.split_large_files(source, [shard], MAX_BYTES) == [shard]
 
 
 @pytest.mark.usefixtures("ray_session")
