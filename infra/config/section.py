@@ -24,7 +24,8 @@ DEFAULTS = "defaults"
 class Section(BaseModel):
     """The base class of recipe sections, which are immutable and reject unknown keys, NaN and infinity."""
 
-    model_config = ConfigDict(frozen=True, extra="forbid", allow_inf_nan=False)
+    # Most sections are only validated as a part of `Recipe`, so their own validators are built on first use.
+    model_config = ConfigDict(frozen=True, extra="forbid", allow_inf_nan=False, defer_build=True)
 
     @model_validator(mode="before")
     @classmethod

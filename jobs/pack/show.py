@@ -3,11 +3,10 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from typing import TYPE_CHECKING
 
 import numpy as np
 import numpy.typing as npt
-from matplotlib.axes import Axes
-from matplotlib.ticker import PercentFormatter
 
 from nextscale.jobs.common.charts.bars import number
 from nextscale.jobs.common.charts.style import (
@@ -21,6 +20,9 @@ from nextscale.jobs.common.charts.style import (
     new_figure,
 )
 from nextscale.jobs.pack.records import Floats
+
+if TYPE_CHECKING:
+    from matplotlib.axes import Axes
 
 _WIDTH = 7.6
 
@@ -76,6 +78,8 @@ def packer_bars(figures: Mapping[str, Mapping[str, float]], ranks: int) -> bytes
 
 
 def _histogram(axes: Axes, shares: Floats, label: str, color: str) -> None:
+    from matplotlib.ticker import PercentFormatter
+
     top = max(1.0, float(shares.max(initial=0)))
     axes.hist(shares, bins=np.linspace(0, top, 26).tolist(), color=color)
     mean = f"{shares.mean():.1%} on average" if len(shares) else "no packs"

@@ -350,13 +350,15 @@ def _resolve_cluster_size(
 
 def _read_actual_seconds(workspace: Workspace) -> dict[str, float]:
     """Return the actual seconds that each finished asset took to build, summed over its partitions."""
-    from nextscale.assets.execution.build import SECONDS, asset_key
-    from nextscale.assets.home.locate import latest, latest_by_partition
-    from nextscale.assets.planner.plan import statuses
     from nextscale.pipelines.workspace.home import was_begun
 
     if not was_begun(workspace.home):
         return {}
+    # These modules import Dagster, which the plan for a new home does not need.
+    from nextscale.assets.execution.build import SECONDS, asset_key
+    from nextscale.assets.home.locate import latest, latest_by_partition
+    from nextscale.assets.planner.plan import statuses
+
     took = {}
     with workspace.look_at_instance() as instance:
         outputs = statuses(workspace.project(), instance)

@@ -7,12 +7,10 @@ import textwrap
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import accumulate
+from typing import TYPE_CHECKING
 
-import matplotlib
 import numpy as np
 import numpy.typing as npt
-from matplotlib.axes import Axes
-from matplotlib.ticker import MaxNLocator
 
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.tally import Tally, tally_stages
@@ -28,6 +26,9 @@ from nextscale.jobs.common.charts.style import (
     encode_figure,
     new_figure,
 )
+
+if TYPE_CHECKING:
+    from matplotlib.axes import Axes
 
 _WIDTH = 7.6
 _MAX_BARS = 40
@@ -62,6 +63,8 @@ def bar_chart(
 
     Each `reference` value is marked as a tick on the bar of the same name.
     """
+    from matplotlib.ticker import MaxNLocator
+
     shown = dict(list(values.items())[:_MAX_BARS])
     more = f" (first {_MAX_BARS} of {len(values)})" if len(values) > _MAX_BARS else ""
     figure = new_figure(_WIDTH, 1.1 + 0.3 * max(1, len(shown)))
@@ -142,6 +145,8 @@ def loss_curves(
     Raises:
         ValueError: a curve does not have one value per step.
     """
+    import matplotlib
+
     figure = new_figure(_WIDTH, 4.2)
     axes = figure.add_subplot()
     colors = matplotlib.colormaps["viridis"](np.linspace(0, 0.88, max(1, len(curves))))

@@ -1,4 +1,7 @@
-"""Define the colours, fonts and axis style of all charts, and encode them as small images."""
+"""Define the colours, fonts and axis style of all charts, and encode them as small images.
+
+matplotlib is imported on first use, because a job's workers import this package but draw no charts.
+"""
 
 from __future__ import annotations
 
@@ -6,19 +9,16 @@ import functools
 import math
 import warnings
 from pathlib import Path
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-import matplotlib
 import numpy as np
-from matplotlib.axes import Axes
-from matplotlib.backends.backend_agg import FigureCanvasAgg
-from matplotlib.figure import Figure
-from matplotlib.font_manager import findSystemFonts
-from matplotlib.ft2font import FT2Font
-from matplotlib.layout_engine import ConstrainedLayoutEngine
 from PIL import Image, ImageFont
 
 from nextscale.jobs.common.media.encoding import encode_image
+
+if TYPE_CHECKING:
+    from matplotlib.axes import Axes
+    from matplotlib.figure import Figure
 
 PAPER = "#ffffff"
 INK = "#1f2933"
@@ -37,7 +37,6 @@ _QUALITY, _WEBP_SIDE = 85, 16383
 """The WebP quality at which text stays sharp, and the longest side that WebP supports, in pixels."""
 
 _DPI = 100
-_FONT = str(Path(matplotlib.get_data_path()) / "fonts" / "ttf" / "DejaVuSans.ttf")
 
 
 def font(size: int, text: str = "") -> ImageFont.FreeTypeFont:
@@ -57,20 +56,27 @@ def _load_font(file: str, size: int) -> ImageFont.FreeTypeFont:
 @functools.lru_cache(maxsize=1024)
 def _find_font_file(letters: frozenset[str]) -> str:
     """Return the file of the font that covers the most of these characters, preferring matplotlib's own."""
+    import matplotlib
+
+    own = str(Path(matplotlib.get_data_path()) / "fonts" / "ttf" / "DejaVuSans.ttf")
     codes = {ord(letter) for letter in letters if not letter.isspace()}
-    if codes <= _code_points(_FONT):
-        return _FONT
-    return max([_FONT, *_installed_fonts()], key=lambda file: len(codes & _code_points(file)))
+    if codes <= _code_points(own):
+        return own
+    return max([own, *_installed_fonts()], key=lambda file: len(codes & _code_points(file)))
 
 
 @functools.cache
 def _installed_fonts() -> list[str]:
+    from matplotlib.font_manager import findSystemFonts
+
     return sorted(findSystemFonts())
 
 
 @functools.cache
 def _code_points(file: str) -> frozenset[int]:
     """Return the code points that a font can render, or none if it is unusable, like a colour bitmap font."""
+    from matplotlib.ft2font import FT2Font
+
     try:
         _load_font(file, 12)
         return frozenset(FT2Font(file).get_charmap())
@@ -93,6 +99,8 @@ def encode_picture(image: Image.Image) -> bytes:
 
 def encode_figure(figure: Figure) -> bytes:
     """Render a matplotlib figure, and encode it as PNG or WebP within `MAX_BYTES`."""
+    from matplotlib.backends.backend_agg import FigureCanvasAgg
+
     canvas: Any = FigureCanvasAgg(figure)
     with warnings.catch_warnings():
         # Characters that the font lacks appear as boxes, which is acceptable.
@@ -103,6 +111,9 @@ def encode_figure(figure: Figure) -> bytes:
 
 def new_figure(width: float, height: float) -> Figure:
     """Create an empty matplotlib figure of this size in inches, without using pyplot's global state."""
+    from matplotlib.figure import Figure
+    from matplotlib.layout_engine import ConstrainedLayoutEngine
+
     margins = ConstrainedLayoutEngine(w_pad=0.12, h_pad=0.1)
     return Figure(figsize=(width, height), dpi=_DPI, facecolor=PAPER, layout=margins)
 

@@ -15,6 +15,8 @@ from contextlib import suppress
 from functools import partial
 from typing import Any
 
+import cloudpickle
+
 from nextscale.infra.outputs.manifest import Output
 from nextscale.jobs.common.runtime.single_worker import LoneWorker, WorkerDiedError, wait_for_any
 from nextscale.jobs.common.runtime.unit_worker import (
@@ -71,8 +73,6 @@ def run_in_children(
         UserError: workers keep dying on a unit.
         RuntimeError: a worker cannot start.
     """
-    from ray import cloudpickle
-
     queued, deaths, idle = deque(pending), Counter[str](), IDLE_CHILDREN.take()
     job = cloudpickle.dumps((output, work, arguments))
     idle = [one for one in idle if one.why_dead() is None]

@@ -17,6 +17,7 @@ from contextlib import closing
 from pickle import PickleBuffer
 from typing import Any
 
+import cloudpickle
 import psutil
 
 from nextscale.infra.errors import UserError
@@ -153,8 +154,6 @@ def release_idle_workers() -> None:
 
 def _is_small(units: int, job: object) -> bool:
     """Return whether child processes can run a job. They get a copy of it with each unit, unlike Ray's."""
-    from ray import cloudpickle
-
     if not 1 < units <= MAX_UNITS_WITHOUT_RAY:
         return units == 1
     arrays: list[PickleBuffer] = []  # They are measured without being copied.

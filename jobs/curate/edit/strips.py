@@ -7,7 +7,6 @@ import textwrap
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
-from matplotlib.ticker import PercentFormatter
 from PIL import Image, ImageDraw
 
 from nextscale.jobs.common.charts.sheets import paste_framed
@@ -91,6 +90,8 @@ def task_bars(
         target: the target fractions, which sum to 1.
         title: the chart's title.
     """
+    from matplotlib.ticker import PercentFormatter
+
     tasks = sorted(before, key=lambda task: (-before[task], task))
     figure = new_figure(_WIDTH, 1.4 + 0.42 * max(1, len(tasks)))
     axes = figure.add_subplot()

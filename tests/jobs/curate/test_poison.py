@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import os
 import signal
-import sys
 from collections.abc import Iterator
 from functools import partial
 from pathlib import Path
@@ -12,7 +11,7 @@ from typing import Any
 
 import pyarrow as pa
 import pytest
-from ray import cloudpickle
+from tests.pickling import pickle_by_value
 
 from nextscale.infra.config.section import Section
 from nextscale.infra.errors import UserError
@@ -27,8 +26,7 @@ from nextscale.jobs.ingest.sources.settings import SceneTextsSource
 from nextscale.jobs.ingest.sources.shards import Shard, publish_shards
 from nextscale.jobs.sample_data.scenes.source import list_shards
 
-# Workers cannot import test modules by name.
-cloudpickle.register_pickle_by_value(sys.modules[__name__])
+pickle_by_value(__name__)
 
 RECORDS, SHARD = 60, 20
 POISON = 27

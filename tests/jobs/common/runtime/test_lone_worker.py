@@ -10,7 +10,7 @@ from functools import partial
 import numpy as np
 import pytest
 import ray
-from ray import cloudpickle
+from tests.pickling import pickle_by_value
 from tests.waiting import child_process, wait_for_exit, wait_until
 
 from nextscale.infra.errors import UserError
@@ -21,8 +21,7 @@ from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.runtime import ray_units, units
 from nextscale.jobs.common.runtime.units import Unit, run_units
 
-# Workers cannot import test modules by name.
-cloudpickle.register_pickle_by_value(sys.modules[__name__])
+pickle_by_value(__name__)
 
 
 class RayWasAsked(Exception):  # noqa: N818

@@ -16,8 +16,8 @@ import pytest
 import ray
 from dagster._core.errors import DagsterExecutionInterruptedError
 from dagster._utils.interrupts import raise_interrupts_as
-from ray import cloudpickle
 from safetensors.numpy import save_file
+from tests.pickling import pickle_by_value
 from tests.waiting import wait_for_exit, wait_until
 
 from nextscale.infra.errors import UserError
@@ -31,8 +31,7 @@ from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.runtime.ray_units import workers_on
 from nextscale.jobs.common.runtime.units import TRIES, TRIES_IF_COUNTED, Unit, run_units
 
-# Workers cannot import test modules by name.
-cloudpickle.register_pickle_by_value(sys.modules[__name__])
+pickle_by_value(__name__)
 
 pytestmark = pytest.mark.usefixtures("ray_session")
 

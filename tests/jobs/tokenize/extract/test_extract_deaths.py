@@ -6,7 +6,6 @@ import json
 import os
 import signal
 import subprocess
-import sys
 import threading
 from dataclasses import dataclass, replace
 from functools import partial
@@ -14,10 +13,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from ray import cloudpickle
 from tests.forked_workers import kill_group, warm_python
 from tests.jobs.support import publish_captioned, publish_tokenizer
 from tests.jobs.tokenize.extract.curated import SETTINGS, document, extract, of_family, picture, publish
+from tests.pickling import pickle_by_value
 from tests.waiting import JOB_DEADLINE_SECONDS, wait_for_process, wait_for_thread, wait_until
 
 from nextscale.infra.errors import UserError
@@ -32,8 +31,7 @@ from nextscale.jobs.tokenize.extract.settings import TokensSettings
 from nextscale.jobs.tokenize.extract.unit import Extractor
 from nextscale.model.text import Markers, TextTokenizer
 
-# Workers cannot import test modules by name.
-cloudpickle.register_pickle_by_value(sys.modules[__name__])
+pickle_by_value(__name__)
 
 DEADLY = "this text kills"
 FAULTY = "this text fails"
