@@ -34,7 +34,7 @@ class Done:
     made: list[StageResult] = field(default_factory=list)
     removed: list[str] = field(default_factory=list)
     waiting: dict[str, str] = field(default_factory=dict)
-    """The reason why each stage is waiting to be repacked, for stages whose tokens are not up to date."""
+    """The reason why each stage is waiting to be repacked, for stages whose inputs are not up to date."""
     failed: dict[str, Exception] = field(default_factory=dict)
     """The error of each stage that could not be repacked."""
     purge: PurgeResult | None = None
@@ -162,8 +162,9 @@ def _list_takedowns(workspace: Workspace, plan: RecordTrace, entries: Sequence[F
 def _repack(workspace: Workspace, instance: DagsterInstance, done: Done) -> None:
     """Repack every stage that was ever packed, delete the old packs, and add the outcome to `done`.
 
-    A failure in one stage stops neither the other stages nor the removal of old packs.
+    If a stage fails, the later stages that read its packs wait for it. The old packs are removed anyway.
     """
+    from nextscale.assets.graph import job_assets
     from nextscale.assets.home.history.removed_packs import keep_lineage
     from nextscale.assets.home.locate import NotReadyError, all_places, current_drops
     from nextscale.assets.lineage.forget import packed_stages, remove_packs, superseded_packs
@@ -173,7 +174,11 @@ def _repack(workspace: Workspace, instance: DagsterInstance, done: Done) -> None
 
     with make_view() as view:
         project = workspace.project(view.watch)
+        inputs = {asset.key: asset.inputs for asset in job_assets(project.recipe)}
         for stage in packed_stages(project):
+            if failed := next((key for key in inputs[stage] if key in done.failed), None):
+                done.waiting[stage] = f"its held-out documents depend on {failed}"
+                continue
             try:
                 for result in materialize_stale(project, instance, stage, drops=current_drops(instance)):
                     view.finish(result)

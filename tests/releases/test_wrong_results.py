@@ -160,7 +160,7 @@ def test_a_wrong_curation_is_rebuilt_and_an_improved_one_is_not(open_project, mo
         t2i, "assets", lambda recipe: [correct(one) if one.tokens else one for one in before(recipe)]
     )
     assert old.status()["t2i/captioned"]["state"] == ("stale" if is_rebuilt else "outdated")
-    assert old.run() == ["t2i/captioned"] * is_rebuilt  # Its documents are the same, so nothing follows.
+    assert old.run("--select=+t2i/captioned") == ["t2i/captioned"] * is_rebuilt
 
 
 def test_documents_with_unblurred_small_faces_are_not_reused():

@@ -323,7 +323,7 @@ def test_packs_may_be_unequal_for_what_they_lost(built: Path, tmp_path: Path, sa
 
 
 @pytest.mark.integration
-def test_a_stage_that_lost_everything_keeps_no_other_from_being_packed(
+def test_the_stage_after_one_that_lost_everything_waits_until_that_is_removed(
     built: Path, tmp_path: Path, say: Say
 ) -> None:
     home = traced_home.copied(built, tmp_path)
@@ -342,9 +342,11 @@ def test_a_stage_that_lost_everything_keeps_no_other_from_being_packed(
         assert "packs/first was not repacked: packing of stage 'first': no document can be packed: " in out
         assert "All documents that fit in a pack were forgotten: remove the stage, or add data" in out
         assert holders(home, set(read_forgotten(str(home)))) == {}
-        assert {stage for stage, _ in packs(home)} == {"second"}
+        assert "packs/second waits for `nextscale run`" in out
     change(home, stages={"second": stages(home)["second"]}, evaluation={"stages": []})
-    assert say(home, "forget", *ids, "--yes")[0] == 0
+    assert say(home, "run", "--select=packs/second")[0] == 0
+    assert {stage for stage, _ in packs(home)} == {"second"}
+    assert holders(home, set(read_forgotten(str(home)))) == {}
     assert not list(home.glob("packs/first/*/*"))
 
 
@@ -359,7 +361,7 @@ def test_a_stage_whose_check_fails_leaves_no_old_packs(built: Path, tmp_path: Pa
     assert "packs/first: could not be repacked" in err
     assert list(said["failed"]) == ["packs/first"]
     assert "check balance failed" in said["failed"]["packs/first"]
-    assert said["made"] == ["packs/second"]
+    assert (said["made"], list(said["waiting"])) == ([], ["packs/second"])
     assert len(said["removed"]) == 2
     assert holders(home, set(read_forgotten(str(home)))) == {}
 

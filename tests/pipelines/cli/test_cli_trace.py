@@ -38,16 +38,20 @@ def say(home: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixtu
 
 def test_a_record_is_a_tree_of_all_that_became_of_it(home: Path, say: Say) -> None:
     with traced_home.opened(home) as (project, _):
-        path = traced_home.picture(project, 4)
+        path, paths = traced_home.picture(project, 4), traced_home.pictures(project)
     code, out, err = say("trace", str(path))
     assert (code, err) == (0, "")
     assert out.splitlines()[0] == str(path)
     for words in ("t2i/captioned [t2i-0000]  kept", "subject/confirmed", "edit/synthetic", "document "):
         assert words in out
     assert "├── tokens/t2i [t2i-0000|small]" in out
-    _, body, _ = say("trace", str(path), "--json")
-    folders = [c["folder"] for d in json.loads(body)["documents"] for c in d["checkpoints"]]
+    # A model of two steps has read only a few of the images.
+    for path in paths:
+        documents = json.loads(say("trace", str(path), "--json")[1])["documents"]
+        if folders := [c["folder"] for d in documents for c in d["checkpoints"]]:
+            break
     assert folders
+    out = say("trace", str(path))[1]
     assert all(f"  {folder}\n" in out for folder in folders)  # no line is cut, however long
 
 
