@@ -1,6 +1,8 @@
 """Describe a published image encoder (SigLIP, SigLIP 2, CLIP or DINOv2) from its config files alone.
 
 SigLIP 2 at a fixed resolution has the architecture of SigLIP. Only its NaFlex variant has its own.
+
+transformers is imported on first use, because many recipes import this module but name no encoder.
 """
 
 from __future__ import annotations
@@ -9,8 +11,6 @@ import json
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Literal
-
-import transformers  # loads a model's code on first access, which takes seconds
 
 from nextscale.model.git_lfs import explain_lfs_pointers
 from nextscale.model.hub import PIN, local_folder
@@ -86,6 +86,8 @@ class EncoderConfig:
 
     def image_processor(self) -> Any:
         """Load the checkpoint's image processor or, if it has none, build the usual one for its family."""
+        import transformers
+
         if not any(self.folder.glob("*processor_config.json")):
             return self._usual_processor()
         try:
@@ -96,6 +98,8 @@ class EncoderConfig:
 
     def text_tokenizer(self) -> Any:
         """Load the tokenizer of the model's text tower, and check that it fits the model's vocabulary."""
+        import transformers
+
         if not self.has_text:
             raise ValueError(f"{self.name!r} embeds only images, not text")
         try:
@@ -113,6 +117,8 @@ class EncoderConfig:
         return tokenizer
 
     def _usual_processor(self) -> Any:
+        import transformers
+
         vision, utils = self.vision, transformers.image_utils
         if self.family == "siglip2":
             return transformers.Siglip2ImageProcessor(
@@ -139,6 +145,8 @@ def read_encoder_config(name: str | Path) -> EncoderConfig:
     Raises:
         ValueError: the model does not exist, or has another architecture.
     """
+    import transformers
+
     folder, shown = local_folder(name, weights=False), str(name).partition(PIN)[0]
     try:
         with explain_lfs_pointers(folder / "config.json"):

@@ -12,7 +12,6 @@ from typing import Any
 
 import torch
 from safetensors import SafetensorError
-from transformers.utils import logging
 
 from nextscale.model.hub import local_folder
 
@@ -46,6 +45,8 @@ def load_published(
 @contextmanager
 def quiet() -> Iterator[None]:
     """Silence transformers' own progress bars and logs, which would mix with the caller's."""
+    from transformers.utils import logging  # Importing transformers takes half a second.
+
     verbosity, bars = logging.get_verbosity(), logging.is_progress_bar_enabled()
     logging.set_verbosity_error()
     logging.disable_progress_bar()

@@ -32,7 +32,7 @@ from nextscale.pipelines.workspace.models.model_data import PackedData
 
 Change = Literal["added", "removed", "changed"]
 
-_USABLE = pa.array([None, "over_mixture", "held_out", "near_held_out"])
+_USABLE = (None, "over_mixture", "held_out", "near_held_out")
 """The reasons in a catalogue of packs with which a document still belongs to the data."""
 
 _DERIVED = r"(#t=[0-9.]+-[0-9.]+|#edit-[0-9]+|#in-context)+$"
@@ -172,7 +172,7 @@ def _insert(database: duckdb.DuckDBPyConnection, query: str, rows: pa.Table, *va
 def _load_usable(database: duckdb.DuckDBPyConnection, sides: Sequence[PackedData]) -> None:
     for side, data in enumerate(sides):
         for rows in data.iter_catalogue("sample_id", "reason"):
-            rows = rows.filter(pc.is_in(rows["reason"], _USABLE))
+            rows = rows.filter(pc.is_in(rows["reason"], pa.array(_USABLE)))
             _insert(database, "INSERT INTO usable SELECT ?, sample_id FROM given", rows, side)
 
 
