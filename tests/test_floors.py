@@ -452,6 +452,13 @@ def test_imports_going_down_are_fine(tmp_path: Path) -> None:
     assert climbs(tmp_path) == []
 
 
+def assert_not_imported(modules: tuple[str, ...], heavy: tuple[str, ...]) -> None:
+    loaded = f"*[m for m in {heavy!r} if m in sys.modules]"
+    code = "import sys" + "".join(f"; import nextscale.{m}; print({m!r}, {loaded})" for m in modules)
+    done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
+    assert tuple(done.stdout.splitlines()) == modules
+
+
 def test_what_dagster_loads_is_light() -> None:
     modules = (
         "infra.launching.launch",
@@ -460,11 +467,17 @@ def test_what_dagster_loads_is_light() -> None:
         "pipelines.code_location",
         "pipelines.pages.server",
     )
-    heavy = ("torch", "ray", "cv2", "av", "transformers", "deepspeed")
-    loaded = f"*[m for m in {heavy!r} if m in sys.modules]"
-    code = "import sys" + "".join(f"; import nextscale.{m}; print({m!r}, {loaded})" for m in modules)
-    done = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True, check=True)
-    assert tuple(done.stdout.splitlines()) == modules
+    assert_not_imported(modules, ("torch", "ray", "cv2", "av", "transformers", "deepspeed", "pandas"))
+
+
+def test_curation_workers_import_no_library_that_only_their_driver_uses() -> None:
+    modules = (
+        "jobs.common.runtime.child_units",
+        "jobs.curate.t2i.score",
+        "jobs.curate.t2i.caption",
+        "jobs.curate.text.score",
+    )
+    assert_not_imported(modules, ("matplotlib", "ray", "torch", "transformers", "dagster", "openai"))
 
 
 def test_model_needs_only_torch_and_friends() -> None:

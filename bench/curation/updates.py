@@ -42,13 +42,13 @@ SETTINGS = (
 Tile = tuple[Image.Image, str]
 
 
-def cut_tiles(photos: Path) -> Iterator[Tile]:
+def cut_tiles(photos: Path, side: int = SIDE) -> Iterator[Tile]:
     """Yield the tiles of all photos in a seeded order, each with a caption from its photo's folder."""
     files = sorted(photos.rglob("*.jpg"))
     for file in random.Random(0).sample(files, len(files)):
         photo = Image.open(file).convert("RGB")
-        for x, y in product(*(range(0, length - SIDE + 1, SIDE) for length in photo.size)):
-            yield photo.crop((x, y, x + SIDE, y + SIDE)), f"a part of a photo of {file.parent.name}"
+        for x, y in product(*(range(0, length - side + 1, side) for length in photo.size)):
+            yield photo.crop((x, y, x + side, y + side)), f"a part of a photo of {file.parent.name}"
     raise SystemExit(f"{photos} has too few photos")
 
 

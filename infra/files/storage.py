@@ -242,7 +242,8 @@ def list_everything(uri: str) -> tuple[list[FileInfo], dict[str, str]]:
         base, top = path.rstrip("/") + "/", uri.rstrip("/")
         files: list[FileInfo] = []
         left_out: dict[str, str] = {}
-        found = object_stores.objects(uri, fs, base) if is_remote(uri) else walk(path, is_leftover, left_out)
+        local = ((at, one.st_size, str(one.st_mtime_ns)) for at, one in walk(path, is_leftover, left_out))
+        found = object_stores.objects(uri, fs, base) if is_remote(uri) else local
         for place, size, mark in found:
             if not place.startswith(base):
                 continue

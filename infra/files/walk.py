@@ -11,9 +11,9 @@ BROKEN_LINK = "a broken link"
 
 
 def walk(
-    root: str, is_skipped: Callable[[str], bool], left_out: dict[str, str]
-) -> Iterator[tuple[str, int, str]]:
-    """Yield the path, size and version (modification time) of every file below a local folder.
+    root: str, is_skipped: Callable[[str], bool], left_out: dict[str, str], *, with_folders: bool = False
+) -> Iterator[tuple[str, os.stat_result]]:
+    """Yield the path and the result of `os.stat` of every file below a local folder.
 
     Symbolic links are followed. Each folder is visited once, and real folders are visited before links.
 
@@ -22,6 +22,7 @@ def walk(
         is_skipped: says, given a folder's name, whether to yield the folder itself instead of its files. Many
             system folders are readable only by root, and a snapshot folder repeats all files.
         left_out: a dictionary that receives the path of every entry that is not yielded, with the reason.
+        with_folders: whether to yield each visited folder too, with a slash at the end of its path.
 
     Raises:
         OSError: a folder cannot be read.
@@ -38,6 +39,8 @@ def walk(
                     folders.clear()
                     continue
                 seen.add((status.st_dev, status.st_ino))
+                if with_folders:
+                    yield os.path.join(folder, ""), status
                 skipped = [name for name in folders if is_skipped(name)]
                 folders[:] = (name for name in folders if not is_skipped(name))
                 paths = (os.path.join(folder, name) for name in folders)
@@ -46,16 +49,19 @@ def walk(
         tops = sorted(links)
 
 
-def _files(folder: str, names: Sequence[str], left_out: dict[str, str]) -> Iterator[tuple[str, int, str]]:
+def _files(
+    folder: str, names: Sequence[str], left_out: dict[str, str]
+) -> Iterator[tuple[str, os.stat_result]]:
+    prefix = os.path.join(folder, "")
     for name in names:
-        path = os.path.join(folder, name)
+        path = prefix + name
         status = _status(path)
         if status is None:
             left_out |= {path: BROKEN_LINK} if os.path.islink(path) else {}
         elif stat.S_ISFIFO(status.st_mode):  # Opening a named pipe would block forever.
             left_out[path] = "a pipe"
         else:
-            yield path, status.st_size, str(status.st_mtime_ns)
+            yield path, status
 
 
 def _status(path: str) -> os.stat_result | None:

@@ -22,7 +22,7 @@ from __future__ import annotations
 import json
 import logging
 import os
-from collections.abc import Callable, Container, Mapping, Sequence
+from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property, lru_cache
 
@@ -39,6 +39,7 @@ from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.ingest.sources import is_text
 from nextscale.jobs.ingest.sources.listings.changed_files import is_missing_file
 from nextscale.jobs.ingest.sources.listings.entries import facts_of
+from nextscale.jobs.ingest.sources.listings.source_state import SourceState
 from nextscale.jobs.ingest.sources.listings.stamps import read_stamped_files, revise_versions
 from nextscale.jobs.ingest.sources.listings.unchanged import Contents, Folder, is_unchanged
 from nextscale.jobs.ingest.sources.listings.unmounted import list_unmounted
@@ -173,7 +174,7 @@ class _OlderListing:
             one.model_copy(update={"warning": warning + others.get(one.part, "")})
             for one in stored or new.summaries
         ]
-        uris = [dict(_parts(self._source)[one.part])["uri"] for one in summaries]
+        uris = _list_uris(self._source, summaries)
         return _ListedSource(
             list(self.stored.shards), list(self.stored.entries or new.entries), summaries, uris
         )
@@ -200,8 +201,7 @@ class _OlderListing:
     @property
     def _outputs(self) -> list[str]:
         area = storage.join(self.home, raw_asset(self.family))
-        drops = sorted(self.fingerprints, key=lambda drop: (len(drop), drop))
-        return [storage.join(area, drop, self.fingerprints[drop]) for drop in drops]
+        return [storage.join(area, drop, self.fingerprints[drop]) for drop in _sort_drops(self.fingerprints)]
 
     @property
     def _source(self) -> Source:
@@ -247,6 +247,12 @@ def discover(
         if families is not None and family not in families:
             continue
         owner, older = _owner(recipe, family), _OlderListing.find(recipe, home, family)
+        state = read_source_state(recipe, home, family)
+        if state.is_recorded("listed"):
+            summaries = inventory_of(recipe, home, family)[1]
+            _log_summaries(_ListedSource(summaries=summaries, uris=_list_uris(source, summaries)))
+            found[family] = _sort_drops(_read_fingerprints(home, family, source))
+            continue
         corrected = older.fingerprints if older and older.can_stay else {}
         if older and corrected and not older.has_wrong_splits and is_in_use(family):
             result = _log_summaries(older.keep())
@@ -267,8 +273,18 @@ def discover(
             _publish_source(home, family, source, result, corrected)
         if older:
             older.record_stamps()
+        elif result.shards:
+            state.record("listed")
         found[family] = list(_drops(source, family, result.shards))
     return found
+
+
+def read_source_state(recipe: Recipe, home: str, family: Family) -> SourceState:
+    """Take the state of a family's files, with everything else that decides their listing."""
+    areas = sorted({raw_asset(family), raw_asset(_owner(recipe, family))})
+    # A listing warns of files that no other source of the recipe reads.
+    settings = [READERS_VERSION, recipe.sources.model_dump(mode="json")]
+    return SourceState(recipe.sources.given()[family], home, areas, settings)
 
 
 def _publish_source(
@@ -443,6 +459,15 @@ def _owner(recipe: Recipe, family: Family) -> Family:
 
 def _parts(source: Source) -> dict[str, OneSource]:
     return dict(source.parts) if isinstance(source, Mix) else {"": source}
+
+
+def _list_uris(source: Source, summaries: Sequence[Summary]) -> list[str]:
+    """Return the URI of the part of a source that each summary describes."""
+    return [dict(_parts(source)[one.part])["uri"] for one in summaries]
+
+
+def _sort_drops(drops: Iterable[str]) -> list[str]:
+    return sorted(drops, key=lambda drop: (len(drop), drop))
 
 
 def _settings(recipe: Recipe) -> list[Setting]:

@@ -2,24 +2,15 @@
 
 from __future__ import annotations
 
-import hashlib
-import os
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from nextscale import __version__
-from nextscale.infra.errors import UserError
-from nextscale.infra.files import storage
-from nextscale.infra.files.caches import read_cached, write_cached
 from nextscale.infra.outputs.document import Family
-from nextscale.infra.outputs.manifest import digest
 from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.ingest.sources.discover import identify_listing, list_drops, raw_outputs
+from nextscale.jobs.ingest.sources.discover import list_drops, raw_outputs, read_source_state
 from nextscale.jobs.ingest.sources.listings.entries import facts_of
 from nextscale.jobs.ingest.sources.listings.stamps import parse_version
-from nextscale.jobs.ingest.sources.places import roots
 from nextscale.jobs.ingest.sources.shards import Shard, read_shards
-from nextscale.jobs.ingest.sources.survey.tree import list_tree
 
 _Files = dict[str, object]
 
@@ -50,38 +41,16 @@ class Changes:
 def changes_of(recipe: Recipe, home: str, family: Family) -> Changes:
     """List a family's source again, and return how its files differ from the stored listings.
 
-    Parsing a large source takes long, so the user's cache remembers the state of files that had no changes.
-
     Raises:
         UserError: the source has nothing to read, or cannot be reached.
     """
-    folders, record = raw_outputs(recipe, home, family), f"unchanged-sources/{digest([home, family])}"
-    # The state is taken first, so that a file that changes during the listing is noticed next time.
-    state = _hash_state(recipe, home, family, folders)
-    if state and read_cached(record) == state:
+    state = read_source_state(recipe, home, family)
+    if state.is_recorded("listed") or state.is_recorded("unchanged"):
         return Changes(frozenset(), frozenset(), frozenset(), frozenset())
-    changes = _compare_listings(recipe, home, family, folders)
-    if state and not changes:
-        write_cached(record, state)
+    changes = _compare_listings(recipe, home, family, raw_outputs(recipe, home, family))
+    if not changes:
+        state.record("unchanged")
     return changes
-
-
-def _hash_state(recipe: Recipe, home: str, family: Family, folders: Mapping[str, str]) -> str | None:
-    """Hash everything on which a local source's changes depend, without reading any of its files.
-
-    The result is None for a source in an object store, or if a file vanishes meanwhile.
-    """
-    found = hashlib.sha256(digest([__version__, identify_listing(recipe, family), dict(folders)]).encode())
-    for root in roots(recipe.sources.given()[family]):
-        if storage.is_remote(root.folder):
-            return None
-        try:
-            for file in list_tree(root.folder, home).files:
-                status = os.stat(file.uri)
-                found.update(os.fsencode(f"{file} {status.st_ino} {status.st_ctime_ns}\n"))
-        except OSError, UserError:
-            return None
-    return found.hexdigest()
 
 
 def _compare_listings(recipe: Recipe, home: str, family: Family, folders: Mapping[str, str]) -> Changes:
