@@ -17,9 +17,10 @@ import sys
 import tarfile
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
-from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Any, Protocol
+from contextlib import contextmanager, suppress
+from dataclasses import dataclass, field, replace
+from functools import partial
+from typing import TYPE_CHECKING, Any, NoReturn, Protocol
 
 import numpy as np
 import numpy.typing as npt
@@ -103,20 +104,21 @@ class Published:
         """Read one of the output's Parquet files, given its path relative to the output folder."""
         return read_table(storage.join(self.folder, path), columns)
 
-    def catalogue(self) -> pa.Table:
+    def catalogue(self, *columns: str) -> pa.Table:
         """Return the catalogue rows of the records that this stage processed.
 
-        The last curation stage's catalogue also has rows from earlier stages, which are left out.
+        The last curation stage's catalogue also has rows from earlier stages, which are left out. If
+        `columns` are named, only those that exist are read, besides `status`.
         """
-        table = self.table(CATALOGUE)
+        table = self.table(CATALOGUE, list({"stage", "status", *columns}) if columns else None)
         if "stage" not in table.column_names:
             return table
         own = self.manifest.asset.rsplit("/", 1)[-1]
         return table.filter(pc.equal(table["stage"], own))
 
-    def kept(self) -> pa.Table:
-        """Return the catalogue rows of the records that this stage kept."""
-        table = self.catalogue()
+    def kept(self, *columns: str) -> pa.Table:
+        """Return the rows of `catalogue` whose records this stage kept."""
+        table = self.catalogue(*columns)
         return table.filter(pc.equal(table["status"], "kept"))
 
     def handed_on(self) -> int:
@@ -140,6 +142,13 @@ class Published:
         for path in self.manifest.paths(".tar"):
             tar = CuratedTar(self.folder, path)
             yield from ((path, one.name, json.loads(tar.read(one))) for one in tar.members if one.is_document)
+
+
+def count_values(column: pa.Array | pa.ChunkedArray, at_least: int = 1) -> Counter[Any]:
+    """Count the values that occur `at_least` times in a column, in the order of their first occurrence."""
+    counts = pc.value_counts(column)
+    counts = counts.filter(pc.greater_equal(counts.field("counts"), at_least))
+    return Counter(dict(zip(*(one.to_pylist() for one in counts.flatten()), strict=True)))
 
 
 def spread[T](items: Sequence[T], number: int) -> Sequence[T]:
@@ -178,6 +187,32 @@ class ThresholdCheck(Check):
     section: str
 
 
+class _OtherDropsError(Exception):
+    """A check in another process has asked for the asset's other outputs."""
+
+
+def bind_own_checks(output: Published) -> Callable[[], dict[str, Verdict]]:
+    """Return a function for another process, which runs an output's checks and returns the verdicts by name.
+
+    A check that asks for the outputs of other drops gets no verdict, because finding them needs the project.
+    """
+    assert output.context is not None
+    context = replace(output.context, all_drops=_refuse_other_drops)
+    return partial(_run_own_checks, replace(output, context=context), context.asset.checks)
+
+
+def _refuse_other_drops() -> NoReturn:
+    raise _OtherDropsError
+
+
+def _run_own_checks(output: Published, checks: Sequence[Check]) -> dict[str, Verdict]:
+    verdicts = {}
+    for check in checks:
+        with suppress(_OtherDropsError):
+            verdicts[check.name] = check.run(output)
+    return verdicts
+
+
 def no_problems(problems: list[str], fine: str, **figures: float | int | str) -> Verdict:
     """Return a verdict that passes with the message `fine` if `problems` is empty.
 
@@ -214,9 +249,9 @@ def _uncounted_shards(output: Published) -> list[Shard]:
 
 
 def _conservation(output: Published) -> Verdict:
-    counts, rows, handed_on = output.manifest.counts, output.catalogue(), output.handed_on()
-    statuses = Counter(rows["status"].to_pylist())
-    reasons = Counter(rows.filter(pc.equal(rows["status"], "rejected"))["reason"].to_pylist())
+    counts, rows, handed_on = output.manifest.counts, output.catalogue("reason"), output.handed_on()
+    statuses = count_values(rows["status"])
+    reasons = count_values(rows["reason"].filter(pc.equal(rows["status"], "rejected")))
     problems = []
     if len(rows) != counts.total:
         problems.append(f"{counts.total} records went in, the catalogue has {len(rows)}")
@@ -226,7 +261,7 @@ def _conservation(output: Published) -> Verdict:
         problems.append(f"the catalogue's reasons are {dict(reasons)}, the manifest's {counts.rejected}")
     if shards := _uncounted_shards(output):
         family = output.manifest.asset.partition("/")[0]
-        problems += lost_records(family, output.settings.source, shards, rows)
+        problems += lost_records(family, output.settings.source, shards, output.catalogue("shard", "source"))
         return no_problems(problems, counts.describe(), rows=len(rows), shards=len(shards))
     handed_on += output.manifest.metadata.get(RESTORED, 0)
     if _accounted_input_folders(output) and handed_on != counts.total:
@@ -251,16 +286,15 @@ def _files_have_records(output: Published) -> Verdict:
 
 
 def _unique_sources(output: Published) -> Verdict:
-    return _unique(output.table(CATALOGUE)["source"].to_pylist(), "source")
+    return _unique(output.table(CATALOGUE, ["source"])["source"], "source", "")
 
 
 def _unique_ids(output: Published) -> Verdict:
-    return _unique([f"{value:016x}" for value in output.kept()["sample_id"].to_pylist()], "sample id")
+    return _unique(output.kept("sample_id")["sample_id"], "sample id", "016x")
 
 
-def _unique(values: list[str], noun: str) -> Verdict:
-    repeated = [value for value, number in Counter(values).items() if number > 1]
-    problems = [f"{noun} {value} belongs to several records" for value in repeated]
+def _unique(values: pa.ChunkedArray, noun: str, style: str) -> Verdict:
+    problems = [f"{noun} {value:{style}} belongs to several records" for value in count_values(values, 2)]
     return no_problems(problems, f"{len(values)} records, each {noun} once", records=len(values))
 
 
@@ -288,7 +322,6 @@ def thresholds_hold(rules: Sequence[Rule], section: str = "") -> Check:
     def run(output: Published) -> Verdict:
         limits = getattr(output.settings, section) if section else output.settings
         limits, records = with_thresholds(limits, output.manifest.metadata), output.kept()
-        sources = records["source"].to_pylist()
         problems: list[str] = []
         scores = getattr(output.settings, "scores", {})
         limits, every = _with_bounds(limits, scores), (*rules, *_score_rules(scores))
@@ -302,7 +335,7 @@ def thresholds_hold(rules: Sequence[Rule], section: str = "") -> Check:
             if rule.may_be_missing:
                 wrong &= ~np.isnan(values)
             problems += [
-                f"{sources[row]} was kept with {values[row]:g} despite {rule.setting}: {limit:g}"
+                f"{records['source'][row]} was kept with {values[row]:g} despite {rule.setting}: {limit:g}"
                 for row in np.flatnonzero(wrong)
             ]
         fine = f"{len(records)} kept records satisfy {len(every)} thresholds"
@@ -350,7 +383,7 @@ def _check_decodable(output: Published) -> Verdict:
 
 
 def _documents(output: Published) -> Verdict:
-    expected = {f"{value:016x}.json" for value in output.kept()["sample_id"].to_pylist()}
+    expected = {f"{value:016x}.json" for value in output.kept("sample_id")["sample_id"].to_pylist()}
     found: Counter[str] = Counter()
     problems, sizes = [], dict[str, int]()
     for file in (one for one in output.manifest.files if one.path.endswith(".tar")):
@@ -375,34 +408,31 @@ DOCUMENTS = Check("documents_published", "The tars contain each kept record once
 
 
 def _duplicates(output: Published) -> Verdict:
-    rows = output.catalogue().to_pylist()
-    remaining = [row for row in rows if row["status"] == "kept"]
-    ids = {row["sample_id"] for row in remaining}
-    duplicates = [r for r in rows if r["status"] == "rejected" and r["reason"].endswith("_duplicate")]
-    problems = [
-        f"{row['source']} is not a duplicate of a kept image"
-        for row in duplicates
-        if row["duplicate_of"] not in ids
-    ]
-    equal = Counter(row["sha256"] for row in remaining)
-    problems += [f"{n} kept images have the checksum {sha256}" for sha256, n in equal.items() if n > 1]
+    rows = output.catalogue("sample_id", "source", "reason", "duplicate_of", "sha256")
+    status, remaining = pc.field("status"), rows.filter(pc.equal(rows["status"], "kept"))
+    duplicates = rows.filter((status == "rejected") & pc.ends_with(pc.field("reason"), "_duplicate"))
+    has_original = pc.is_in(duplicates["duplicate_of"], remaining["sample_id"].combine_chunks())
+    orphans = duplicates["source"].filter(pc.invert(has_original)).to_pylist()
+    problems = [f"{source} is not a duplicate of a kept image" for source in orphans]
+    equal = count_values(remaining["sha256"], 2)
+    problems += [f"{n} kept images have the checksum {sha256}" for sha256, n in equal.items()]
     fine = f"{len(duplicates)} duplicates, each of a kept image"
     return no_problems(problems, fine, duplicates=len(duplicates))
 
 
 def _embeddings(output: Published) -> Verdict:
-    wanted = Counter(output.kept()["source"].to_pylist())
+    wanted = count_values(output.kept("source")["source"])
     found: Counter[str] = Counter()
     widths: set[int] = set()
     problems: list[str] = []
-    for source, vector, aesthetic in stored_embeddings(output.folder):
-        found[source] += 1
-        widths.add(len(vector))
-        length = float(np.linalg.norm(vector))
-        if not abs(length - 1) <= ROUNDING:
-            problems.append(f"{source}: its embedding has norm {length:.4g}")
-        if not math.isfinite(aesthetic):
-            problems.append(f"{source}: its aesthetic score is {aesthetic}")
+    for table, vectors_ND in stored_embeddings(output.folder):
+        found.update(sources := table["source"].to_pylist())
+        widths.add(vectors_ND.shape[1])
+        lengths_N, scores_N = np.linalg.norm(vectors_ND, axis=1), table["aesthetic"].to_numpy()
+        for row in np.flatnonzero(~(np.abs(lengths_N - 1) <= ROUNDING)):
+            problems.append(f"{sources[row]}: its embedding has norm {lengths_N[row]:.4g}")
+        for row in np.flatnonzero(~np.isfinite(scores_N)):
+            problems.append(f"{sources[row]}: its aesthetic score is {scores_N[row]}")
     if found != wanted:
         problems.append(f"{wanted.total()} images, {found.total()} embeddings for {len(found)} of them")
     if len(widths) > 1:
@@ -410,12 +440,15 @@ def _embeddings(output: Published) -> Verdict:
     return no_problems(problems, f"{found.total()} embeddings, one per image", embeddings=found.total())
 
 
-def stored_embeddings(folder: str) -> Iterator[tuple[str, npt.NDArray[np.float32], float]]:
-    """Yield the record name, embedding and aesthetic score of each image in an output folder."""
+def stored_embeddings(folder: str) -> Iterator[tuple[pa.Table, npt.NDArray[np.float32]]]:
+    """Yield an output's embeddings [N, D] in batches, each with a table of its `source` and `aesthetic`."""
     for path in read_manifest(folder).paths(".embeddings.parquet"):
         table = read_table(storage.join(folder, path), ["source", "embedding", "aesthetic"])
-        for row in table.to_pylist():
-            yield row["source"], np.frombuffer(row["embedding"], "<f2").astype(np.float32), row["aesthetic"]
+        sizes = pc.binary_length(table["embedding"])
+        for size in sizes.unique():  # Only a damaged file has several.
+            rows = table.filter(pc.equal(sizes, size))
+            halves = np.frombuffer(b"".join(rows["embedding"].to_pylist()), "<f2")
+            yield rows, halves.reshape(len(rows), -1).astype(np.float32)
 
 
 DUPLICATES = Check(

@@ -5,6 +5,8 @@ from __future__ import annotations
 import json
 from collections import Counter
 
+import pyarrow.compute as pc
+
 from nextscale.assets.checks import Check, Published, Verdict
 from nextscale.assets.checks.advice import advise
 from nextscale.infra.families import SPECS
@@ -39,8 +41,9 @@ def _has_input(output: Published) -> Verdict:
         return Verdict(True, "every record has the input that the plug-in reads")
     folder, *_ = next(iter(output.inputs.values()))
     columns = ["metadata"] if plugin.of == "metadata" else list(_TEXTS)
-    rows = read_table(storage.join(folder, CATALOGUE), ["status", *columns]).to_pylist()
-    found = [one for row in rows if row["status"] == "kept" for one in map(row.get, columns) if one]
+    rows = read_table(storage.join(folder, CATALOGUE), ["status", *columns])
+    rows = rows.filter(pc.field("status") == "kept").drop_columns("status")
+    found = [one for column in rows.columns for one in column.to_pylist() if one]
     problem = _describe_missing_input(output, found) if output.manifest.counts.total else None
     return Verdict(not problem, printable(problem or f"{len(found)} records have the plug-in's input"))
 
@@ -62,7 +65,7 @@ def _describe_missing_input(output: Published, found: list[str]) -> str | None:
     if not found:
         return f"none of {total:,} records has {'metadata' if plugin.of == 'metadata' else 'a text'} to score"
     name = score_name(output.manifest.asset)
-    values = output.kept()[name].unique().to_pylist() if name and plugin.of == "metadata" else []
+    values = output.kept(name)[name].unique().to_pylist() if name and plugin.of == "metadata" else []
     if len(values) == 1 < len(found):
         return f"all {total:,} records have the score {values[0]}, as if its key were missing. {hint}"
     return None

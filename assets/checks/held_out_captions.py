@@ -15,7 +15,7 @@ from nextscale.jobs.curate.captions import apply_template, fallback_caption
 
 
 def _check_held_out_captions(output: Published) -> Verdict:
-    if SPLIT not in output.table(CATALOGUE, ["source", SPLIT]).column_names:
+    if SPLIT not in output.table(CATALOGUE, ["status", SPLIT]).column_names:
         return Verdict(True, "the source has no validation split")
     captions = output.settings.captions
     bare = apply_template(fallback_caption("", captions), captions)[0]

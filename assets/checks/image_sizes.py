@@ -101,7 +101,7 @@ def _large_enough(output: Published) -> Verdict:
     recipe, key = output.context.recipe, output.context.asset.key
     if not (levels := _levels(key, recipe)) or not output.manifest.counts.kept:
         return Verdict(True, "no stage trains on generating these images")
-    images = _target_image_sizes(output.kept())
+    images = _target_image_sizes(output.kept("width", "height"))
     counts = {name: number for name in levels if (number := _count_too_small(images, recipe.levels[name]))}
     if not counts:
         return Verdict(True, f"{len(images):,} records are large enough for level {', '.join(levels)}")

@@ -15,7 +15,7 @@ _EXAMPLES = 2
 
 
 def _check_texts(output: Published) -> Verdict:
-    kept = output.kept()
+    kept = output.kept("source", CHANGE, DOUBT, EXCERPT)
     changed, doubted = (
         len(kept) - kept[name].null_count if name in kept.column_names else 0 for name in (CHANGE, DOUBT)
     )

@@ -5,10 +5,11 @@ The stages score, filter, balance, deduplicate and caption raw images, and write
 
 from __future__ import annotations
 
-import math
-from collections import Counter
+from typing import Any
 
+import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from nextscale.assets.checks import (
     ANSWERED,
@@ -20,6 +21,7 @@ from nextscale.assets.checks import (
     Check,
     Published,
     Verdict,
+    count_values,
     no_problems,
     spread,
     stored_embeddings,
@@ -312,44 +314,53 @@ def _scores(output: Published) -> Verdict:
 
     Images that were not kept must have no scores, except for those of the test split.
     """
-    limits, kept = output.settings, output.kept()
+    limits, rows = output.settings, output.catalogue()
+    kept = rows.filter(pc.equal(rows["status"], "kept"))
     measures = [field.name for field in kept.schema if pa.types.is_floating(field.type)]
-    problems = []
-    for row in kept.to_pylist():
-        missing = [name for name in measures if row[name] is None or not math.isfinite(row[name])]
-        width, height = row["width"], row["height"]
-        if missing or not row["sha256"] or row["perceptual_hash"] is None or not (width and height):
-            what = missing[0] if missing else "size, checksum or hash"
-            problems.append(f"{row['source']}: no {what}")
-            continue
-        if row["bytes"] > limits.max_bytes:
-            excess = f"{row['bytes']} bytes were decoded, the limit is {limits.max_bytes}"
-            problems.append(f"{row['source']}: {excess}")
-        if width * height > limits.max_pixels:
-            problems.append(f"{row['source']}: {width}x{height} pixels, the limit is {limits.max_pixels}")
+    pixels = pc.field("width").cast(pa.int64()) * pc.field("height")
+    is_whole = (pc.field("sha256") != "") & pc.field("perceptual_hash").is_valid() & (pixels != 0)
+
+    def list_failing(condition: pc.Expression) -> Any:
+        return kept.filter(condition.is_null() | ~condition).to_pylist()
+
+    problems = [
+        f"{row['source']}: no {name}"
+        for name in measures
+        for row in list_failing(pc.is_finite(pc.field(name)))
+    ]
+    problems += [f"{row['source']}: no size, checksum or hash" for row in list_failing(is_whole)]
+    problems += [
+        f"{row['source']}: {row['bytes']} bytes were decoded, the limit is {limits.max_bytes}"
+        for row in list_failing(pc.field("bytes") <= limits.max_bytes)
+    ]
+    problems += [
+        f"{row['source']}: {row['width']}x{row['height']} pixels, the limit is {limits.max_pixels}"
+        for row in kept.filter(pixels > limits.max_pixels).to_pylist()
+    ]
     problems += [
         f"{row['source']} was rejected as {row['reason']} although it has scores"
-        for row in output.catalogue().to_pylist()
-        if row["status"] != "kept" and row["width"] is not None and row["reason"] != REASONS[TEST]
+        for row in rows.filter((pc.field("status") != "kept") & pc.field("width").is_valid()).to_pylist()
+        if row["reason"] != REASONS[TEST]
     ]
     return no_problems(problems, f"{len(kept)} images, each with {len(measures)} scores", kept=len(kept))
 
 
 def _earlier_copies(output: Published) -> Verdict:
-    copies = {row["duplicate_of"]: row for row in output.catalogue().to_pylist()}
-    copies.pop(None, None)
+    rows = output.catalogue("source", "detail", "duplicate_of")
+    copies = {row["duplicate_of"]: row for row in rows.filter(rows["duplicate_of"].is_valid()).to_pylist()}
     earlier = output.inputs.get(output.manifest.asset, [])
     read = spread(earlier[::-1], _COMPARED_DROPS)
-    kept_ids, wanted = set(output.kept()["sample_id"].to_pylist()), set(copies)
+    kept_ids, wanted = output.kept("sample_id")["sample_id"].to_numpy(), set(copies)
     if len(read) < len(earlier):
         endings = tuple(f" of {read_manifest(folder).partition}" for folder in read)
         wanted = {id_ for id_, row in copies.items() if row["detail"].endswith(endings)}
-    problems = []
+    problems, known = [], pa.array(np.append(kept_ids, np.array([*wanted], np.uint64)))
     for folder in read:
         looks = read_table(storage.join(folder, "data/looks.parquet"), ["sample_id"])
-        ids = set(looks["sample_id"].to_pylist())
-        problems += [f"{id_:016x} was already kept in an earlier drop" for id_ in sorted(kept_ids & ids)]
-        wanted -= ids
+        ids = looks["sample_id"].filter(pc.is_in(looks["sample_id"], known)).to_numpy()
+        repeated = np.unique(kept_ids[np.isin(kept_ids, ids)]).tolist()
+        problems += [f"{id_:016x} was already kept in an earlier drop" for id_ in repeated]
+        wanted -= set(ids.tolist())
     lost = (copies[id_]["source"] for id_ in sorted(wanted))
     problems += [f"{source} was rejected, but no earlier drop has a copy" for source in lost]
     return no_problems(problems, f"{len(copies)} images have copies in earlier drops", copies=len(copies))
@@ -361,26 +372,32 @@ def _check_semantic_duplicates(output: Published) -> Verdict:
     Only an evenly spaced sample of the kept images is compared with all the others.
     """
     limit = with_thresholds(output.settings.selection, output.manifest.metadata).min_similarity
-    sources = output.kept()["source"].to_pylist()
+    sources = output.kept("source")["source"].to_pylist()
     problems: list[str] = []
     if limit is not None:
         (folder,) = output.inputs["t2i/embedded"]
         chosen, every = set(spread(sources, COMPARED)), set(sources)
-        vectors = {source: vector for source, vector, _ in stored_embeddings(folder) if source in chosen}
-        problems = [
-            f"{source} and {other} were both kept, but their similarity exceeds {limit:g}"
-            for source, vector, _ in stored_embeddings(folder)
-            if source in every
-            for other, its in vectors.items()
-            if other != source and float(vector @ its) > limit + ROUNDING
-        ]
+        vectors = {
+            source: vector_D.copy()  # A view would keep the whole batch in memory.
+            for table, vectors_ND in stored_embeddings(folder)
+            for source, vector_D in zip(table["source"].to_pylist(), vectors_ND, strict=True)
+            if source in chosen
+        }
+        others, chosen_MD = [*vectors], np.array([*vectors.values()])
+        for table, vectors_ND in stored_embeddings(folder) if vectors else ():
+            names = table["source"].to_pylist()
+            problems += [
+                f"{names[row]} and {others[other]} were both kept, but their similarity exceeds {limit:g}"
+                for row, other in np.argwhere(vectors_ND @ chosen_MD.T > limit + ROUNDING)
+                if names[row] in every and names[row] != others[other]
+            ]
     return no_problems(problems, f"{len(sources)} images, no semantic duplicates", kept=len(sources))
 
 
 def _topics(output: Published) -> Verdict:
     topics = output.settings.topics
     known = {*topics.taxonomy, topics.other}
-    found = Counter(output.kept()["topic"].to_pylist())
+    found = count_values(output.kept("topic")["topic"])
     problems = [
         f"{n} images have topic {topic!r}"
         for topic, n in found.items()
@@ -390,7 +407,7 @@ def _topics(output: Published) -> Verdict:
 
 
 def _check_topic_share(output: Published) -> Verdict:
-    topics = Counter(output.kept()["topic"].to_pylist())
+    topics = count_values(output.kept("topic")["topic"])
     largest, number = topics.most_common(1)[0] if topics else ("", 0)
     share = number / max(1, topics.total())
     limit = output.settings.balance.max_share
@@ -403,8 +420,8 @@ def _check_topic_share(output: Published) -> Verdict:
 
 
 def _quotas(output: Published) -> Verdict:
-    available = Counter(output.catalogue()["topic"].to_pylist())
-    found = Counter(output.kept()["topic"].to_pylist())
+    available = count_values(output.catalogue("topic")["topic"])
+    found = count_values(output.kept("topic")["topic"])
     quotas: dict[str, dict[str, int]] = output.manifest.metadata["quotas"]
     problems = [
         f"topic {topic!r}: {found[topic]} kept of {available[topic]}, but recorded as {row}"
@@ -438,8 +455,8 @@ def _off_target(quotas: dict[str, int], balance: Balance) -> list[str]:
 
 
 def _captions(output: Published) -> Verdict:
-    limits, rows = output.settings.captions, output.kept().to_pylist()
-    texts = [(row["source"], row["text"] or "") for row in rows]
+    limits, rows = output.settings.captions, output.kept("source", "text")
+    texts = zip(rows["source"].to_pylist(), rows["text"].fill_null("").to_pylist(), strict=True)
     problems = [
         f"{source}: a caption of {len(text)} characters"
         for source, text in texts

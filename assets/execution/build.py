@@ -18,7 +18,7 @@ from typing import Any, cast
 
 import dagster as dg
 
-from nextscale.assets.checks import Check, Verdict
+from nextscale.assets.checks import Verdict
 from nextscale.assets.execution.at_launch import (
     form,
     with_given,
@@ -30,7 +30,7 @@ from nextscale.assets.execution.before_training import (
     with_previews,
 )
 from nextscale.assets.execution.canceling import mark_canceling
-from nextscale.assets.execution.check_results import convert_verdicts, repeat_checks
+from nextscale.assets.execution.check_results import convert_verdicts, repeat_checks, run_checks
 from nextscale.assets.execution.cpu_fallback import apply_fallback, fall_back_to_cpus
 from nextscale.assets.execution.early_drops import find_awaited_output
 from nextscale.assets.execution.memory_check import fit_spec_to_gpus
@@ -40,12 +40,11 @@ from nextscale.assets.execution.pools import has_raised_gpu_limit, pool_of
 from nextscale.assets.execution.preflight import check_needs
 from nextscale.assets.execution.reporter import DagsterReporter
 from nextscale.assets.execution.request_limits import lock_services
-from nextscale.assets.execution.run_slots import decides_on_worker, runs_beside_others, uses_cluster
+from nextscale.assets.execution.run_slots import runs_beside_others, runs_on_worker, uses_cluster
 from nextscale.assets.execution.sources import pin_listings_of_run, raw_assets
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home import running_jobs
 from nextscale.assets.home.adopted_outputs import retire_adopted
-from nextscale.assets.home.checked_output import build_checked_output
 from nextscale.assets.home.dagster_records import (
     CHECKS_TAG,
     TRIAL_TAG,
@@ -194,12 +193,6 @@ def _build_asset(asset: JobAsset, assets: Mapping[str, JobAsset], project: Proje
 def asset_key(key: str) -> dg.AssetKey:
     """Convert an asset key such as `t2i/filtered` to Dagster's `AssetKey`, without a project prefix."""
     return UNPREFIXED.key(key)
-
-
-def run_checks(place: Place, manifest: Manifest, project: Project) -> list[tuple[Check, Verdict]]:
-    """Run all checks of a finished output, and return each check with its verdict."""
-    output = build_checked_output(place, manifest, project)
-    return [(check, check.run(output)) for check in place.asset.checks]
 
 
 def spec_of(place: Place, project: Project) -> JobSpec[Any]:
@@ -367,7 +360,7 @@ def _build_output(
         if asset.key in project.rebuild:
             retire_adopted(project.home, asset.key)
         context.log.info(f"{describe(asset.key, place.partition)} into {place.folder}")
-        launch = run_on_worker if decides_on_worker(place, project) else project.launcher.run
+        launch = run_on_worker if runs_on_worker(place, project) else project.launcher.run
         with _take_turn_with_gpus(asset, project, context.instance, report.log):
             return _launch_job(partial(launch, job), apply_fallback(spec), project, context.instance, report)
 

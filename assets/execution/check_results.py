@@ -1,4 +1,4 @@
-"""This module reports the verdicts of checks to Dagster, and repeats an asset's checks without a build."""
+"""This module runs an output's checks, also without a build, and reports their verdicts to Dagster."""
 
 from __future__ import annotations
 
@@ -7,13 +7,27 @@ from dataclasses import replace
 
 import dagster as dg
 
-from nextscale.assets.checks import Check, Verdict
+from nextscale.assets.checks import Check, Verdict, bind_own_checks
+from nextscale.assets.execution.run_slots import is_checked_on_worker
 from nextscale.assets.home.checked_output import build_checked_output
-from nextscale.assets.home.locate import Locator, Place, find_drops
+from nextscale.assets.home.locate import Locator, Place, describe, find_drops
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import partition_keys
+from nextscale.infra.launching.on_worker import call_on_worker
+from nextscale.infra.outputs.manifest import Manifest
 from nextscale.infra.system.turns import raise_if_canceled
+
+
+def run_checks(place: Place, manifest: Manifest, project: Project) -> list[tuple[Check, Verdict]]:
+    """Run all checks of a finished output, and return each check with its verdict."""
+    output, checks = build_checked_output(place, manifest, project), place.asset.checks
+    moved: dict[str, Verdict] = {}
+    if is_checked_on_worker(place, project):
+        moved = call_on_worker(
+            bind_own_checks(output), f"the checks of {describe(place.asset.key, place.partition)}"
+        )
+    return [(check, moved.get(check.name) or check.run(output)) for check in checks]
 
 
 def convert_verdicts(

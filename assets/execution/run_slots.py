@@ -23,7 +23,10 @@ MAX_RUNS = 64
 """The largest default. With 64 shards in a drop, this many runs keep 4,096 workers busy."""
 
 MIN_RECORDS_ON_WORKER = 10_000
-"""The size of a drop from which filtering it takes longer than starting a worker for that."""
+"""The size of a drop from which its job takes longer than starting a worker for that job."""
+
+_RECORD_BYTES = 10_000
+"""The size of a small record, by which the records of uncounted files are estimated."""
 
 _GIB_PER_LOCAL_RUN = 6
 """The memory of a run together with its workers."""
@@ -90,19 +93,34 @@ def count_local_slots(cores: int, memory_gib: float = math.inf) -> int:
     return max(1, int(min(MAX_RUNS, cores // 2, memory_gib / _GIB_PER_LOCAL_RUN)))
 
 
-def decides_on_worker(place: Place, project: Project) -> bool:
-    """Return whether a job that filters a drop moves from this process to one of Ray's workers.
+def runs_on_worker(place: Place, project: Project) -> bool:
+    """Return whether the job of a drop moves from this process to one of Ray's workers.
 
-    The runs of one process take turns, so a cluster or a large machine would filter one drop at a time.
+    The runs of one process take turns, so they would plan, filter and list one drop at a time.
     """
     asset = place.asset
-    if not (asset.only_decides and place.partition):
+    # The index of earlier drops is on this machine's disk.
+    if asset.earlier_drops or not _is_large_drop(place, project):
         return False
-    has_other_drops = len(project.find_listings(asset.family)) > 1
-    if not (uses_cluster(project) or (has_other_drops and is_concurrent(project))):
+    if uses_cluster(project):
+        return True
+    # On one machine, only this process can reach the workers that have models loaded.
+    return asset.only_decides and len(project.find_listings(asset.family)) > 1 and is_concurrent(project)
+
+
+def is_checked_on_worker(place: Place, project: Project) -> bool:
+    """Return whether the checks of an output move from this process to one of a cluster's workers."""
+    return uses_cluster(project) and _is_large_drop(place, project)
+
+
+def _is_large_drop(place: Place, project: Project) -> bool:
+    """Return whether an output is a drop that is worth a Ray task. `launcher: ray_jobs` can start none."""
+    asset = place.asset
+    is_drop = asset.partitioning.startswith("drop") and runs_beside_others(asset)
+    if not is_drop or project.recipe.launcher != "in_process":
         return False
-    # The index of earlier drops is on this machine's disk, and a Ray job has its own process.
-    if asset.earlier_drops or project.recipe.launcher != "in_process":
-        return False
-    manifests = map(project.find_manifest, place.upstream[asset.inputs[0]])
-    return sum(one.counts.total for one in manifests if one) >= MIN_RECORDS_ON_WORKER
+    manifests = list(filter(None, map(project.find_manifest, place.upstream[asset.inputs[0]])))
+    if records := sum(one.counts.total for one in manifests):
+        return records >= MIN_RECORDS_ON_WORKER
+    # A listing does not count the records inside archives.
+    return sum(one.metadata.get("bytes", 0) for one in manifests) >= MIN_RECORDS_ON_WORKER * _RECORD_BYTES

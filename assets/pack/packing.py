@@ -1,7 +1,7 @@
 """This module declares the asset that packs each training stage's documents, and its checks.
 
 A pack is a sequence of documents, and all packs cost about the same compute. To limit memory, each check
-reads the files one row group at a time, and keeps only running sums.
+reads a few narrow columns of one file at a time, and keeps only running sums.
 """
 
 from __future__ import annotations
@@ -15,14 +15,12 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
-import pyarrow.parquet as pq
 
-from nextscale.assets.checks import Check, Published, Verdict, no_problems
+from nextscale.assets.checks import Check, Published, Verdict, count_values, no_problems
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.selection import select
 from nextscale.assets.tokenize.tokens import TOKENIZER, tokens_read
 from nextscale.infra.families import SOURCE_SPECS, TEXT_ONLY
-from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import parse_id
 from nextscale.infra.outputs.piece_ids import shift_ids
 from nextscale.jobs.common.recipe import Recipe
@@ -150,15 +148,10 @@ def _find_equal_packs(recipe: Recipe, stage: str) -> str | None:
 def _batches(
     output: Published, prefix: str | tuple[str, ...], columns: list[str]
 ) -> Iterator[pa.RecordBatch]:
-    """Yield record batches from an output's Parquet files with a path prefix, one row group at a time."""
+    """Yield record batches from an output's Parquet files with a path prefix, one file at a time."""
     for path in output.manifest.paths(".parquet"):
-        if not path.startswith(prefix):
-            continue
-        with storage.open_input(storage.join(output.folder, path)) as stream:
-            parquet = pq.ParquetFile(stream)
-            for group in range(parquet.num_row_groups):
-                table = parquet.read_row_group(group, columns=columns, use_threads=False)
-                yield from table.combine_chunks().to_batches()
+        if path.startswith(prefix):
+            yield from output.table(path, columns).combine_chunks().to_batches()
 
 
 def _catalogue(output: Published, *columns: str) -> Iterator[pa.RecordBatch]:
@@ -188,13 +181,13 @@ def _nothing_lost(output: Published) -> Verdict:
         ids, times = batch["sample_id"].to_numpy(), pc.list_value_length(batch["packs"]).to_numpy()
         pieces = batch[PIECE].fill_null(0).to_numpy() if PIECE in batch.schema.names else np.zeros(len(batch))
         ids = shift_ids(ids, pieces)
-        reasons = np.array([reason or "kept" for reason in batch["reason"].to_pylist()], object)
+        reasons = batch["reason"].fill_null("kept")
         rows, documents_in = rows + len(batch), documents_in + int((pieces <= 1).sum())
-        statuses.update(reasons)
+        statuses.update(count_values(reasons))
         problems += _wrong_rows(batch, ids, times, allowed)
         repeats = np.arange(times.sum()) - np.repeat(np.cumsum(times) - times, times)
         packs = batch["packs"].flatten().to_numpy()
-        held_out = np.repeat(reasons == "held_out", times)
+        held_out = np.repeat(_is_equal(reasons, "held_out"), times)
         listed += _placements(np.repeat(ids, times), np.where(held_out, ~packs, packs), repeats)
     for prefix in (PACKS, HELD_OUT):
         for batch, documents, row in _packs(output, prefix, "sample_id", "repeat"):
@@ -230,15 +223,20 @@ def _allowed_repeats(output: Published) -> dict[str, int]:
     return {name: times + 1 for name, times in fewest.items()}
 
 
+def _is_equal(column: pa.Array, value: str) -> Values:
+    return np.asarray(pc.equal(column, value).fill_null(False))
+
+
 def _wrong_rows(batch: pa.RecordBatch, ids: Values, times: Values, allowed: dict[Any, int]) -> list[str]:
     """Return a message for each catalogue row whose document is packed too often or too rarely.
 
     A kept document must be listed once, and packed at least once but no more often than its portion allows. A
     held-out document may be in one pack. Any other document must be in none.
     """
-    kept = np.array(batch["status"].to_pylist()) == "kept"
-    held_out = np.array(batch["reason"].to_pylist(), object) == "held_out"
-    most = np.array([allowed.get(portion, 1) for portion in batch["portion"].to_pylist()])
+    kept, held_out = _is_equal(batch["status"], "kept"), _is_equal(batch["reason"], "held_out")
+    most = np.ones(len(batch))
+    for portion, limit in allowed.items():
+        most[_is_equal(batch["portion"], portion)] = limit
     # Rows with the same id are always in the same catalogue file.
     found, numbers = np.unique(ids[kept], return_counts=True)
     rules = (

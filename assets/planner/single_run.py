@@ -12,7 +12,8 @@ from nextscale.assets.checks.kept_records import (
     explain_empty,
     outputs_if_all_empty,
 )
-from nextscale.assets.execution.build import REUSED, run_checks
+from nextscale.assets.execution.build import REUSED
+from nextscale.assets.execution.check_results import run_checks
 from nextscale.assets.execution.runs import execute
 from nextscale.assets.home.checked_output import build_checked_output
 from nextscale.assets.home.dagster_records import CHECKS_TAG, Records

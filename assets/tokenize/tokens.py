@@ -14,9 +14,11 @@ from functools import partial
 from typing import Any
 
 import numpy as np
+import pyarrow as pa
+import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
-from nextscale.assets.checks import Check, Published, Verdict, no_problems
+from nextscale.assets.checks import Check, Published, Verdict, count_values, no_problems
 from nextscale.assets.checks.kept_records import KEEPS_RECORDS, NOT_EMPTY
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import level_of
@@ -172,13 +174,8 @@ def _settings(recipe: Recipe, partition: str | None) -> TokensSettings:
     )
 
 
-def _rows(
-    output: Published, columns: list[str] | None = None
-) -> Iterator[tuple[dict[str, Any], dict[str, int]]]:
-    """Yield each row of an output's token files, with the number of tokens in each of the file's schedules.
-
-    The files are read in small batches.
-    """
+def _read_batches(output: Published, *columns: str) -> Iterator[tuple[pa.RecordBatch, dict[str, int]]]:
+    """Yield small batches of an output's token files, with the number of tokens in each schedule."""
     for path in output.manifest.paths(".parquet"):
         if path == CATALOGUE:
             continue
@@ -186,8 +183,8 @@ def _rows(
             file = pq.ParquetFile(stream)
             schedules = json.loads(file.schema_arrow.metadata[SCHEDULES])
             lengths = {name: sum(h * w for h, w in s["grids"]) for name, s in schedules.items()}
-            for batch in file.iter_batches(256, columns=columns):
-                yield from ((row, lengths) for row in batch.to_pylist())
+            for batch in file.iter_batches(1024, columns=["sample_id", *columns], use_threads=False):
+                yield batch, lengths
 
 
 def _ids_in_range(output: Published) -> Verdict:
@@ -199,12 +196,16 @@ def _ids_in_range(output: Published) -> Verdict:
     }
     problems: list[str] = []
     largest = dict.fromkeys(limits, -1)
-    for row, _ in _rows(output, ["sample_id", *limits]):
+    for batch, _ in _read_batches(output, *limits):
         for column, (kind, size) in limits.items():
-            top = int(np.frombuffer(row[column], kind).max(initial=0)) if row[column] else -1
-            largest[column] = max(largest[column], top)
-            if top >= size:
-                problems.append(f"{row['sample_id']:016x}: {column} has {top}, but there are {size} ids")
+            values = batch[column].to_pylist()
+            ids = np.frombuffer(b"".join(values), kind)
+            largest[column] = max(largest[column], int(ids.max()) if len(ids) else -1)
+            if not len(ids) or ids.max() < size:
+                continue
+            for id_, value in zip(batch["sample_id"].to_pylist(), values, strict=True):
+                if value and (top := np.frombuffer(value, kind).max()) >= size:
+                    problems.append(f"{id_:016x}: {column} has {top}, but there are {size} ids")
     fine = f"text ids up to {largest['text_ids']}, codes up to {largest['targets']}"
     return no_problems(problems, fine, **largest, codebook_size=codes)
 
@@ -219,22 +220,29 @@ def _lengths(output: Published) -> Verdict:
     problems: list[str] = []
     images = texts = 0
     views = output.settings.tokens.views
-    for row, lengths in _rows(output):
-        segments = [s for s in row["segments"] if s["kind"] == "image"]
-        text_ids = sum(s["length"] for s in row["segments"] if s["kind"] == "text")
-        images += len(segments)
-        texts += len(row["segments"]) - len(segments)
-        expected = sum(lengths[s["schedule"]] for s in segments)
-        found = len(row["targets"]) // 2
-        changed = int(np.unpackbits(np.frombuffer(row["changed"], np.uint8)).sum())
-        name = f"{row['sample_id']:016x}"
-        is_whole = found == expected or (views and found == views.count * expected)
-        if any(s["length"] != lengths[s["schedule"]] for s in segments) or not is_whole:
-            problems.append(f"{name}: {found} image tokens, its schedules say {expected}")
-        if changed * 2 != len(row["changed_values"]):
-            problems.append(f"{name}: {changed} changed positions, {len(row['changed_values']) // 2} values")
-        if text_ids * 4 != len(row["text_ids"]):
-            problems.append(f"{name}: {len(row['text_ids']) // 4} text ids, its segments say {text_ids}")
+    arrays = ("targets", "changed_values", "text_ids")
+    for batch, lengths in _read_batches(output, "segments", "changed", *arrays):
+        segments, rows = batch["segments"].flatten(), pc.list_parent_indices(batch["segments"]).to_numpy()
+        is_image, is_text = (np.asarray(pc.equal(segments.field("kind"), one)) for one in ("image", "text"))
+        images, texts = images + int(is_image.sum()), texts + int((~is_image).sum())
+        stated, wanted = segments.field("length").to_numpy(), np.zeros(len(rows), np.int64)
+        wanted[is_image] = [lengths[one] for one in segments.field("schedule").filter(is_image).to_pylist()]
+        expected, text_ids, misstated = (
+            np.bincount(rows, weights, len(batch)).astype(np.int64)
+            for weights in (wanted, stated * is_text, is_image & (stated != wanted))
+        )
+        targets, values, ids = (pc.binary_length(batch[name]).to_numpy() for name in arrays)
+        changed = np.array([int.from_bytes(one).bit_count() for one in batch["changed"].to_pylist()])
+        found, names = targets // 2, batch["sample_id"].to_pylist()
+        is_whole = (found == expected) | (found == (views.count if views else 1) * expected)
+        for row in np.flatnonzero((misstated > 0) | ~is_whole):
+            problems.append(
+                f"{names[row]:016x}: {found[row]} image tokens, its schedules say {expected[row]}"
+            )
+        for row in np.flatnonzero(changed * 2 != values):
+            problems.append(f"{names[row]:016x}: {changed[row]} changed positions, {values[row] // 2} values")
+        for row in np.flatnonzero(text_ids * 4 != ids):
+            problems.append(f"{names[row]:016x}: {ids[row] // 4} text ids, its segments say {text_ids[row]}")
     fine = f"{images} images match their schedules, {texts} texts match their segments"
     return no_problems(problems, fine, images=images, texts=texts)
 
@@ -242,10 +250,9 @@ def _lengths(output: Published) -> Verdict:
 def _conservation(output: Published) -> Verdict:
     counts = output.manifest.counts
     handed_on = output.handed_on()
-    rows = output.table(CATALOGUE, ["status", "reason"])
-    statuses = Counter(rows["status"].to_pylist())
+    statuses = count_values(output.table(CATALOGUE, ["status"])["status"])
     found = {"kept": counts.kept, "rejected": sum(counts.rejected.values()), "errored": counts.errored}
-    ids = [row["sample_id"] for row, _ in _rows(output, ["sample_id"])]
+    ids = [id_ for batch, _ in _read_batches(output) for id_ in batch["sample_id"].to_pylist()]
     problems = []
     if counts.total != handed_on:
         problems.append(f"{handed_on} documents were curated, {counts.total} went in")

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import unicodedata
 
 from nextscale.jobs.common.media.words import letters
@@ -10,6 +11,9 @@ from nextscale.jobs.ingest.sources.classes import describe_class, drop_automatic
 
 Verdict = tuple[str | None, str | None, str | None]
 """The result of validating a caption: (text, None, None) if it is usable, else (None, reason, detail)."""
+
+_CONTROLS = re.compile(r"[\x00-\x08\x0e-\x1b\x7f-\x84\x86-\x9f]")
+"""The control characters that are not white space. Unicode guarantees that there will be no others."""
 
 
 def judge_caption(caption: str | None, problem: str | None, settings: Captions) -> Verdict:
@@ -58,5 +62,4 @@ def apply_template(verdict: Verdict, settings: Captions) -> Verdict:
 def normalise(text: str) -> str:
     """Apply Unicode NFC, remove control characters, and collapse each run of whitespace to one space."""
     composed = unicodedata.normalize("NFC", text).replace("\ufeff", "")
-    visible = "".join(c for c in composed if c.isspace() or unicodedata.category(c) != "Cc")
-    return " ".join(visible.split())
+    return " ".join(_CONTROLS.sub("", composed).split())

@@ -60,7 +60,7 @@ def stands_alone(word: str) -> bool:
 
 def letters(text: str) -> int:
     """Return the length of a text, counting each character that stands for a syllable or word as three."""
-    return len(text) + 2 * len(_SYLLABLE.findall(text))
+    return len(text) if text.isascii() else len(text) + 2 * len(_SYLLABLE.findall(text))
 
 
 def fold(text: str) -> str:

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pyarrow as pa
 import pytest
 
-from nextscale.assets.checks import Published
+from nextscale.assets.checks import UNIQUE_SOURCES, Context, Published, bind_own_checks
 from nextscale.assets.checks.held_out_captions import HELD_OUT_CAPTIONS
 from nextscale.infra.outputs.catalogue import CATALOGUE, Counts
 from nextscale.infra.outputs.manifest import Manifest, Output
@@ -34,3 +34,7 @@ def test_only_a_difference_between_the_splits_warns(tmp_path, fallback, training
     )
     settings = SimpleNamespace(captions=Captions(fallback=fallback, template="sks {caption}"))
     assert HELD_OUT_CAPTIONS.run(Published(str(tmp_path), manifest, {}, settings)).passed == passes
+    # A worker cannot find the other drops, so it leaves this check to the command's process.
+    context = Context(None, SimpleNamespace(checks=[HELD_OUT_CAPTIONS, UNIQUE_SOURCES]), lambda: iter(()))
+    verdicts = bind_own_checks(Published(str(tmp_path), manifest, {}, settings, context=context))()
+    assert list(verdicts) == [UNIQUE_SOURCES.name]

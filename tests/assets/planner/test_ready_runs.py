@@ -10,19 +10,22 @@ from dataclasses import replace
 from pathlib import Path
 
 import dagster as dg
+import pyarrow.parquet as pq
 import pytest
 from dagster._core.execution.backfill import PartitionBackfill
 from small_project import small_recipe
 from tests.shipped_recipes import ALL_FAMILIES
 from tests.waiting import DEADLINE_SECONDS, wait_for_exit, wait_for_thread, wait_until
 
+from nextscale.assets.checks import Published
 from nextscale.assets.execution.build import asset_key, build_assets
+from nextscale.assets.execution.check_results import run_checks
 from nextscale.assets.execution.pools import ensure_limits, fit_limits_to_launcher, has_raised_gpu_limit
 from nextscale.assets.execution.request_limits import lock_services
 from nextscale.assets.execution.run_slots import count_run_slots
 from nextscale.assets.execution.sources import report_drops
 from nextscale.assets.graph import job_assets
-from nextscale.assets.home.locate import Locator
+from nextscale.assets.home.locate import Locator, find_drops
 from nextscale.assets.home.project import Project
 from nextscale.assets.home.running_jobs import find_running_jobs
 from nextscale.assets.partitions import FAMILIES, partition_keys
@@ -31,6 +34,8 @@ from nextscale.assets.planner.run_graph import RunGraph, group_by_partitioning, 
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
 from nextscale.infra.launching.launch import InProcessLauncher
+from nextscale.infra.outputs.catalogue import CATALOGUE
+from nextscale.infra.reporter import SilentReporter
 from nextscale.infra.system.turns import waiting
 from nextscale.jobs.common.vlm.settings import OpenAiEndpoint, SourceText
 from nextscale.pipelines.api.build import run_request
@@ -123,6 +128,55 @@ def test_a_cluster_filters_a_large_drop_on_a_worker(curated, tmp_path, instance,
     assert len(results) == 2
     for one in results:
         assert read_files(one.folder) == read_files(one.folder.replace(project.home, curated[0].home))
+
+
+def test_a_cluster_builds_and_checks_large_drops_on_workers(curated, tmp_path, instance, monkeypatch):
+    monkeypatch.setenv("RAY_ADDRESS", "auto")
+    monkeypatch.setattr("nextscale.assets.execution.run_slots.MIN_RECORDS_ON_WORKER", 1)
+    fail_jobs(monkeypatch, lambda spec: spec.asset != "t2i/deduplicated")
+    monkeypatch.delattr(Published, "catalogue")  # No check can read a catalogue in this process.
+    project = replace(curated[0], home=str(tmp_path / "home"))
+    results = list(materialize_stale(project, instance, "t2i/*"))
+    found, expected = (
+        {(one.asset, one.partition): read_files(one.folder) for one in some} for some in (results, curated[2])
+    )
+    assert found == expected
+    place = Locator(project, find_drops(project, instance)).place("t2i/topics", "t2i-0000")
+    catalogue = Path(place.folder, CATALOGUE)
+    pq.write_table(pq.read_table(catalogue).slice(1), catalogue)
+    failed = [
+        check.name for check, verdict in run_checks(place, place.manifest, project) if not verdict.passed
+    ]
+    assert failed == ["conservation"]
+
+
+WAITING_PLUGIN = """
+import os, time
+
+def score(images):
+    while not os.path.exists({flag!r}):
+        time.sleep(0.05)
+    return [0.0] * len(images)
+"""
+
+
+def test_a_job_on_a_worker_reports_its_progress_before_it_ends(ray_session, tmp_path, instance, monkeypatch):
+    class Watch(SilentReporter):
+        def progress(self, done, total, unit):
+            if unit == "records" and done < total:
+                flag.touch()
+
+    flag, plugin = tmp_path / "seen", tmp_path / "waiting.py"
+    plugin.write_text(WAITING_PLUGIN.format(flag=str(flag)))
+    monkeypatch.setenv("RAY_ADDRESS", "auto")
+    monkeypatch.setattr("nextscale.assets.execution.run_slots.MIN_RECORDS_ON_WORKER", 1)
+    fail_jobs(monkeypatch, lambda _: True)
+    score = f"curation.t2i.scores.waits={{target: '{plugin}:score', max: 1, timeout: {DEADLINE_SECONDS}}}"
+    recipe = small_recipe("sources.t2i.count=8", score)
+    project = Project(recipe, str(tmp_path / "home"), watch=lambda *_: Watch())
+    *_, last = materialize_stale(project, instance, "+t2i/score_waits")
+    assert (last.asset, last.counts.kept) == ("t2i/score_waits", 8)
+    assert not any(Path(project.home, "cache/reports").iterdir())
 
 
 def fail_jobs(monkeypatch, is_failing):
