@@ -137,8 +137,10 @@ def by_reason(catalogue: pa.Table, most: int) -> dict[str, list[Row]]:
 def sample(rows: pa.Table, most: int) -> list[Row]:
     """Return a reproducible random sample of at most `most` rows, in their original order."""
     sources = rows["source"].to_pylist()
-    lots = sorted(range(len(sources)), key=lambda n: hashlib.sha256(sources[n].encode()).digest())
-    return list(rows.take(pa.array(sorted(lots[:most]), pa.int64())).to_pylist())
+    lots = heapq.nsmallest(
+        most, range(len(sources)), key=lambda n: hashlib.sha256(sources[n].encode()).digest()
+    )
+    return list(rows.take(pa.array(sorted(lots), pa.int64())).to_pylist())
 
 
 def title_of(name: str) -> str:

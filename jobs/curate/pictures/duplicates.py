@@ -57,10 +57,11 @@ def near_duplicates(looks: Looks, max_distance: int, max_colour_difference: floa
     """
     flips = _flip_masks(max_distance // BANDS)
     buckets: list[defaultdict[int, list[int]]] = [defaultdict(list) for _ in range(BANDS)]
-    found: list[int | None] = []
-    hashes = looks.hashes_N.tolist()
-    bands = zip(*(band_N.tolist() for band_N in _bands(looks.hashes_N)), strict=True)
-    for number, (value, keys) in enumerate(zip(hashes, bands, strict=True)):
+    found: list[int | None] = [None] * len(looks)
+    rows_M = _select_paired(looks.hashes_N, max_distance)
+    hashes = dict(zip(rows_M.tolist(), looks.hashes_N[rows_M].tolist(), strict=True))
+    bands = zip(*(band_M.tolist() for band_M in _bands(looks.hashes_N[rows_M])), strict=True)
+    for (number, value), keys in zip(hashes.items(), bands, strict=True):
         near = {
             other
             for bucket, key in zip(buckets, keys, strict=True)
@@ -68,12 +69,26 @@ def near_duplicates(looks: Looks, max_distance: int, max_colour_difference: floa
             for other in bucket.get(key ^ flip, ())
             if (value ^ hashes[other]).bit_count() <= max_distance
         }
-        match = looks.first_like(looks, number, sorted(near), max_colour_difference)
-        found.append(match)
-        if match is None:
+        found[number] = looks.first_like(looks, number, sorted(near), max_colour_difference)
+        if found[number] is None:
             for bucket, key in zip(buckets, keys, strict=True):
                 bucket[key].append(number)
     return found
+
+
+def _select_paired(hashes_N: Hashes, max_distance: int) -> Ints:
+    """Return the rows, in order, that may be within `max_distance` bits of another hash.
+
+    Two such hashes agree in at least two of `max_distance + 2` blocks of bits. By default those are 32 bits,
+    which few hashes share by chance. A band of 16 bits is shared by more hashes the larger a drop is.
+    """
+    count, is_paired_N = max_distance + 2, np.zeros(len(hashes_N), np.bool_)
+    blocks = [sum(1 << bit for bit in range(first, 64, count)) for first in range(count)]
+    for one, other in combinations(blocks, 2):
+        keys_N = hashes_N & np.uint64(one | other)
+        _, groups_N, sizes = np.unique(keys_N, return_inverse=True, return_counts=True)
+        is_paired_N |= sizes[groups_N] > 1
+    return np.flatnonzero(is_paired_N)
 
 
 class HashIndex:

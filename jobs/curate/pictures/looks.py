@@ -82,10 +82,16 @@ class Looks:
         return np.asarray(np.einsum("nck->kn", cells, dtype=np.int32, order="C"))
 
     @cached_property
-    def details(self) -> Floats:
-        """The amount of detail in each image: the mean squared deviation of cells from their 3x3 mean."""
-        blocks = (self.luminance_NL[n : n + _BLOCK] for n in range(0, len(self), _BLOCK))
-        return np.concatenate([np.empty(0), *map(_details, blocks)])
+    def _known_details(self) -> Floats:
+        return np.full(len(self), np.nan)
+
+    def measure_details(self, rows: Ints) -> Floats:
+        """Return the detail in some images: the mean squared deviation of cells from their 3x3 mean."""
+        # Most images are never a candidate, and a few are candidates again and again.
+        new = rows[np.isnan(self._known_details[rows])]
+        for block in (new[at : at + _BLOCK] for at in range(0, len(new), _BLOCK)):
+            self._known_details[block] = _details(self.luminance_NL[block])
+        return self._known_details[rows]
 
     def first_like(
         self, others: Looks, one: int, near: Sequence[int] | Ints, max_colour_difference: float
@@ -123,7 +129,7 @@ class Looks:
         cells_MP = _inner_cells(self.luminance_NL[rows])
         changed_PK = _change_basis(one_L)
         left = np.einsum("mp,mp->m", cells_MP, cells_MP) - ((cells_MP @ changed_PK) ** 2).sum(1)
-        return np.asarray(left / cells_MP.shape[1] / (self.details[rows] + NOISE))
+        return np.asarray(left / cells_MP.shape[1] / (self.measure_details(rows) + NOISE))
 
 
 def mirror_signature(row: Mapping[str, Any]) -> dict[str, Any]:

@@ -3,10 +3,14 @@
 k-means divides the embeddings into *cells*, and a query is compared only with the members of its nearest
 cells. Cells are taken until they have `COMPARED` members, so a query costs as much in a drop of any size.
 
+A large drop has too many cells to try them all. Its space is divided into *regions* first, each of which has
+a shortlist of the cells near it. Workers get the queries region by region, so that they share their cells.
+
 Embeddings are vectors of integers with a length of about `LENGTH`. Their products are exact in single
 precision, and ties go to the lower row. No result therefore depends on threads, workers or the machine.
 
-Shapes: N indexed embeddings, M queries, D their width, C cells, P probed cells, K neighbours.
+Shapes: N indexed embeddings, M queries, D their width, C cells, R regions, S shortlisted cells,
+P probed cells, K neighbours.
 """
 
 from __future__ import annotations
@@ -35,6 +39,9 @@ CELL_SIZE, PROBES, NEIGHBOURS = 256, 32, 16
 
 COMPARED = 4096
 """The number of embeddings after which a query takes no further cell. A larger cell is cut to this size."""
+
+SHORTLIST, CELLS_PER_REGION = 1024, 16
+"""The most cells among which a query chooses, and the mean number of cells in a region."""
 
 _SAMPLES_PER_CELL, _ITERATIONS = 32, 4
 _BLOCK = 128
@@ -73,45 +80,90 @@ class NeighbourIndex:
 
     def __init__(self, vectors_ND: Vectors, metric: Metric, steps: ArraySteps) -> None:
         self._vectors_ND, self._metric, self._steps = vectors_ND, metric, steps
-        self._centres_CD = _fit_centres(vectors_ND, metric)
-        cells_NP = self._probe(vectors_ND)
+        self._cells = _fit_cells(vectors_ND, metric)
+        self._order_N, cells_NP = self._probe(vectors_ND)
         self._members = {cell: rows[:COMPARED] for cell, rows in _group(cells_NP[:, 0])}
-        self._sizes_C = np.bincount(cells_NP[:, 0], minlength=len(self._centres_CD)).astype(np.int32)
+        self._sizes_C = np.bincount(cells_NP[:, 0], minlength=len(self._cells.centres_CD)).astype(np.int32)
         self._probes_NP = self._limit(cells_NP)
 
     def find_earlier(self) -> Neighbours:
         """Find the neighbours of each indexed embedding among the embeddings before it."""
-        return self._search(self._vectors_ND, self._probes_NP, np.arange(len(self._vectors_ND)))
+        ends_N = np.arange(len(self._vectors_ND))
+        return self._search(self._vectors_ND, self._order_N, self._probes_NP, ends_N, NEIGHBOURS)
 
-    def find(self, queries_MD: Vectors) -> Neighbours:
-        """Find the neighbours of other embeddings."""
-        ends_M = np.full(len(queries_MD), len(self._vectors_ND))
-        return self._search(queries_MD, self._limit(self._probe(queries_MD)), ends_M)
+    def find(self, queries_MD: Vectors, count: int = NEIGHBOURS) -> Neighbours:
+        """Find `count` neighbours for each of other embeddings."""
+        (order_M, cells_MP), ends_M = self._probe(queries_MD), np.full(len(queries_MD), len(self._vectors_ND))
+        return self._search(queries_MD, order_M, self._limit(cells_MP), ends_M, count)
 
     def list_compared(self, row: int) -> Ints:
         """Return all rows with which `find_earlier` compares an indexed embedding, in ascending order."""
         rows = np.concatenate([self._members[one] for one in self._probes_NP[row] if one in self._members])
         return np.sort(rows[rows < row])
 
-    def _probe(self, queries_MD: Vectors) -> Ints:
-        find = partial(_find_cells, self._centres_CD, min(PROBES, len(self._centres_CD)))
-        return self._steps.compute(find, lambda span: queries_MD[span], len(queries_MD), "images indexed")
+    def _probe(self, queries_MD: Vectors) -> tuple[Ints, Ints]:
+        """Return the order [M] in which workers get the queries, and each query's nearest cells [M, P]."""
+        regions_M = self._cells.find_regions(queries_MD)
+        # A unit whose queries are all early rows can skip the later members of each cell.
+        order_M = np.lexsort((regions_M, np.arange(len(regions_M)) * 4 // len(regions_M)))
+        find = partial(self._cells.find, min(PROBES, len(self._cells.centres_CD)))
+        return order_M, self._compute(find, (queries_MD, regions_M), order_M, "images indexed")
 
     def _limit(self, cells_MP: Ints) -> Ints:
         """Replace the cells that follow a query's first `COMPARED` members by -1, in place."""
+        # A shortlist may lack a near cell. An eighth more members restore the recall.
+        limit = COMPARED + COMPARED // 8 * (len(self._cells.regions_RD) > 1)
         sizes_MP = self._sizes_C[cells_MP]
-        cells_MP[:, 1:][sizes_MP.cumsum(axis=1, dtype=np.int32)[:, :-1] >= COMPARED] = -1
+        cells_MP[:, 1:][sizes_MP.cumsum(axis=1, dtype=np.int32)[:, :-1] >= limit] = -1
         return cells_MP
 
-    def _search(self, queries_MD: Vectors, probes_MP: Ints, ends_M: Ints) -> Neighbours:
-        keys_MK = self._steps.compute(
-            partial(_search_cells, self._vectors_ND, self._members, self._metric),
-            lambda span: (queries_MD[span], probes_MP[span], ends_M[span]),
-            len(queries_MD),
-            "images looked up",
-        )
+    def _search(
+        self, queries_MD: Vectors, order_M: Ints, probes_MP: Ints, ends_M: Ints, count: int
+    ) -> Neighbours:
+        search = partial(_search_cells, self._vectors_ND, self._members, self._metric, count)
+        keys_MK = self._compute(search, (queries_MD, probes_MP, ends_M), order_M, "images looked up")
         rows_MK = np.where(keys_MK == _NO_NEIGHBOUR, -1, keys_MK & _ROW_MASK)
         return Neighbours(rows_MK, np.asarray(-(keys_MK >> 32) / LENGTH**2, np.float32))
+
+    def _compute(
+        self, function: Callable[[Any], Ints], arrays: tuple[Vectors, ...], order_M: Ints, noun: str
+    ) -> Ints:
+        """Give workers the rows of some arrays in `order_M`, and return the results in the rows' order."""
+        found = self._steps.compute(
+            function, lambda span: tuple(one[order_M[span]] for one in arrays), len(order_M), noun
+        )
+        return found[np.argsort(order_M)]
+
+
+@dataclass(frozen=True)
+class _Cells:
+    """The centres of the cells, and those of the regions. A small index has one region."""
+
+    centres_CD: Singles
+    regions_RD: Singles
+
+    def find_regions(self, queries_MD: Vectors) -> Ints:
+        """Return the region [M] of each query."""
+        return _find_nearest(self.regions_RD, 1, queries_MD)[:, 0]
+
+    def find(self, count: int, part: tuple[Vectors, Ints]) -> Ints:
+        """Return the `count` nearest cells [M, P] of some queries, given the queries and their regions."""
+        queries_MD, regions_M = part
+        cells_MP, size = np.empty((len(queries_MD), count), np.int64), min(SHORTLIST, len(self.centres_CD))
+        for region, rows in _group(regions_M):
+            cells_S = np.sort(_find_nearest(self.centres_CD, size, self.regions_RD[region, None])[0])
+            cells_MP[rows] = cells_S[_find_nearest(self.centres_CD[cells_S], count, queries_MD[rows])]
+        return cells_MP
+
+
+def quantise(vectors_ND: Vectors) -> Vectors:
+    """Scale embeddings to the index's length, and round them to integers."""
+    integers_ND = np.empty(vectors_ND.shape, np.int16)
+    for block in _list_blocks(len(vectors_ND)):
+        block_MD = vectors_ND[block].astype(np.float64)
+        lengths_M1 = np.linalg.norm(block_MD, axis=1, keepdims=True).clip(min=1e-12)
+        integers_ND[block] = np.rint(block_MD * (LENGTH / lengths_M1))
+    return integers_ND
 
 
 def is_worth_indexing(queries: int) -> bool:
@@ -119,22 +171,35 @@ def is_worth_indexing(queries: int) -> bool:
     return queries > MAX_EXHAUSTIVE
 
 
-def _fit_centres(vectors_ND: Vectors, metric: Metric) -> Singles:
-    """Run k-means on evenly spaced rows, and return the centres [C, D], rounded to integers."""
+def _list_blocks(rows: int) -> list[slice]:
+    return [slice(start, start + _BLOCK) for start in range(0, rows, _BLOCK)]
+
+
+def _fit_cells(vectors_ND: Vectors, metric: Metric) -> _Cells:
+    """Run k-means on evenly spaced rows, first for the regions and then for the cells."""
     sample_MD = vectors_ND[:: max(1, CELL_SIZE // _SAMPLES_PER_CELL)].astype(np.float32)
     sample_MD = np.rint(metric.symmetrise(sample_MD))
-    centres_CD: Singles = sample_MD[:: min(CELL_SIZE, _SAMPLES_PER_CELL)].copy()
+    centres_CD = sample_MD[:: min(CELL_SIZE, _SAMPLES_PER_CELL)].copy()
+    step = CELLS_PER_REGION if len(centres_CD) > SHORTLIST else len(centres_CD)
+    cells = _Cells(centres_CD, centres_CD[::step].copy())
+    _move_centres(cells.regions_RD, sample_MD, partial(cells.find_regions, sample_MD))
+    part = sample_MD, cells.find_regions(sample_MD)
+    _move_centres(centres_CD, sample_MD, lambda: cells.find(1, part)[:, 0])
+    return cells
+
+
+def _move_centres(centres_CD: Singles, sample_MD: Singles, assign: Callable[[], Ints]) -> None:
+    """Run the iterations of k-means in place. The centres stay integers."""
     for _ in range(_ITERATIONS):
-        for cell, rows in _group(_find_cells(centres_CD, 1, sample_MD)[:, 0]):
+        for cell, rows in _group(assign()):
             centres_CD[cell] = np.rint(sample_MD[rows].mean(axis=0, dtype=np.float64))
-    return centres_CD
 
 
-def _find_cells(centres_CD: Singles, count: int, queries_MD: Vectors) -> Ints:
-    """Return the `count` cells [M, P] whose centres are nearest to each query, the nearest first."""
+def _find_nearest(centres_CD: Singles, count: int, queries_MD: Vectors) -> Ints:
+    """Return the indices [M, P] of the `count` centres that are nearest to each query, the nearest first."""
     offsets_C, cells_C = np.square(centres_CD).sum(axis=1) // 2, np.arange(len(centres_CD))
     cells_MP = np.empty((len(queries_MD), count), np.int64)
-    for block in (slice(start, start + _BLOCK) for start in range(0, len(queries_MD), _BLOCK)):
+    for block in _list_blocks(len(queries_MD)):
         scores_MC = queries_MD[block].astype(np.float32) @ centres_CD.T - offsets_C
         if count == 1:
             cells_MP[block, 0] = scores_MC.argmax(axis=1)
@@ -145,24 +210,28 @@ def _find_cells(centres_CD: Singles, count: int, queries_MD: Vectors) -> Ints:
 
 
 def _search_cells(
-    vectors_ND: Vectors, members: dict[int, Ints], metric: Metric, part: tuple[Vectors, Ints, Ints]
+    vectors_ND: Vectors,
+    members: dict[int, Ints],
+    metric: Metric,
+    count: int,
+    part: tuple[Vectors, Ints, Ints],
 ) -> Ints:
     """Return the sorted keys [M, K] of the neighbours of some queries.
 
     `part` has the queries, their cells, and the row before which each query's neighbours must lie.
     """
     queries_MD, probes_MP, ends_M = part[0].astype(np.float32), part[1], part[2]
-    best_MK, end = np.full((len(queries_MD), NEIGHBOURS), _NO_NEIGHBOUR), ends_M.max()
+    best_MK, end = np.full((len(queries_MD), count), _NO_NEIGHBOUR), ends_M.max()
     for cell, positions in _group(probes_MP.ravel()):
         if cell not in members:
             continue
         rows = members[cell][: np.searchsorted(members[cell], end)]
         others_ND = vectors_ND[rows].astype(np.float32)
-        for start in range(0, len(positions), _BLOCK):
-            some = positions[start : start + _BLOCK] // probes_MP.shape[1]
+        for block in _list_blocks(len(positions)):
+            some = positions[block] // probes_MP.shape[1]
             keys_MN = _to_keys(metric.compare(queries_MD[some], others_ND), rows)
             keys_MN[rows >= ends_M[some, None]] = _NO_NEIGHBOUR
-            best_MK[some] = np.partition(np.hstack([best_MK[some], keys_MN]), NEIGHBOURS - 1)[:, :NEIGHBOURS]
+            best_MK[some] = np.partition(np.hstack([best_MK[some], keys_MN]), count - 1)[:, :count]
     return np.sort(best_MK)
 
 

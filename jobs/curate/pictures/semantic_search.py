@@ -11,7 +11,6 @@ import numpy as np
 
 from nextscale.jobs.common.runtime.array_steps import ArraySteps
 from nextscale.jobs.curate.pictures.duplicates import (
-    BLOCK,
     SLACK,
     Halves,
     Ints,
@@ -23,8 +22,8 @@ from nextscale.jobs.curate.pictures.neighbour_index import (
     LENGTH,
     Metric,
     NeighbourIndex,
-    Vectors,
     is_worth_indexing,
+    quantise,
 )
 
 Match = tuple[int, float]
@@ -39,7 +38,7 @@ def find_semantic_duplicates(
     """
     if not is_worth_indexing(len(vectors_ND)):
         return embedding_duplicates(vectors_ND, min_similarity)
-    index = NeighbourIndex(_quantise(vectors_ND), Metric(), steps)
+    index = NeighbourIndex(quantise(vectors_ND), Metric(), steps)
     neighbours = index.find_earlier()
     # Rounding moves each of two embeddings by at most half a step in each dimension.
     is_near_NK = neighbours.cosines_MK >= min_similarity - math.sqrt(vectors_ND.shape[1]) / LENGTH - SLACK
@@ -60,13 +59,3 @@ def _find_first(vectors_ND: Halves, row: int, others_M: Ints, min_similarity: fl
     near = others_M[rough_M >= min_similarity - SLACK].tolist()
     matches = ((other, cosine(vectors_ND[row], vectors_ND[other])) for other in near)
     return next((match for match in matches if match[1] >= min_similarity), None)
-
-
-def _quantise(vectors_ND: Halves) -> Vectors:
-    """Scale embeddings to the index's length, and round them to integers."""
-    integers_ND = np.empty(vectors_ND.shape, np.int16)
-    for start in range(0, len(vectors_ND), BLOCK):
-        block_MD = vectors_ND[start : start + BLOCK].astype(np.float64)
-        lengths_M1 = np.linalg.norm(block_MD, axis=1, keepdims=True).clip(min=1e-12)
-        integers_ND[start : start + BLOCK] = np.rint(block_MD * (LENGTH / lengths_M1))
-    return integers_ND

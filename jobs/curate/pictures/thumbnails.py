@@ -43,11 +43,11 @@ def read_thumbnails(folder: str, shard: str, sources: Collection[str]) -> Iterat
     """
     uri = storage.join(folder, f"data/{shard}{SUFFIX}")
     table = read_table(uri, ["source", "thumbnail"])
-    for source, data in zip(table["source"].to_pylist(), table["thumbnail"], strict=True):
+    for row, source in enumerate(table["source"].to_pylist()):
         if source not in sources:
             continue
         try:
-            image = decode(data.as_py() or b"")
+            image = decode(table["thumbnail"][row].as_py() or b"")
         except DecodeError as error:
             what = f"a stored thumbnail cannot be decoded: {error.reason} ({error.detail})"
             raise UserError(what, f"{uri}#{source}", "Remove its folder and score the drop again") from error

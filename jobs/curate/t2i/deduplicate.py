@@ -47,6 +47,8 @@ GROUP_ROWS = 1 << 14
 Found = dict[int, tuple[int, str]]
 """A map from an image's row to the sample id of its copy in an earlier drop, and that drop's name."""
 
+_SIGNATURES = pa.schema(map(SCORES_SCHEMA.field, ("sample_id", "source", "reason", *COLUMNS)))
+
 _ROW = np.dtype(
     [
         ("sample_id", np.uint64),
@@ -62,7 +64,7 @@ def run(spec: JobSpec[DeduplicateSettings], report: Reporter) -> Manifest:
     output, wanted = Output(spec.output), spec.settings
     folder, scored = only_input(spec, "t2i/balanced"), only_input(spec, "t2i/scored")
     catalogue = kept_rows(read_catalogue(folder))
-    scores = read_scores(scored, SCORES_SCHEMA, () if wanted.altered_copies else ("thumbnail",))
+    scores = read_scores(scored, SCORES_SCHEMA if wanted.altered_copies else _SIGNATURES)
     scores = scores.filter(pc.is_in(scores["source"], catalogue["source"].combine_chunks()))
     looks, earlier = scores.select(["sample_id", *COLUMNS]), spec.inputs.get(spec.asset, [])
     found = find_copies(Looks.of(looks), earlier, wanted.duplicates, report, spec.cache)

@@ -4,7 +4,7 @@ This reads only the stored measures of `t2i/located`. Photos beyond their class'
 `atypical`. The stage t2i/shortlisted does the same with the coarse measures of t2i/surveyed and larger
 quotas.
 
-Shapes: N photos of a class, M its close-ups, R some of its photos, D width of an embedding.
+Shapes: N photos of a class, M its close-ups, R some of its photos, K neighbours, D width of an embedding.
 """
 
 from __future__ import annotations
@@ -21,6 +21,7 @@ from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.outputs.manifest import Manifest, Output, read_manifest
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.charts.sheets import contact_sheet
+from nextscale.jobs.common.runtime.array_steps import ArraySteps, open_array_steps
 from nextscale.jobs.curate.catalogue import (
     kept_rows,
     mark_changed,
@@ -32,6 +33,7 @@ from nextscale.jobs.curate.catalogue import (
 )
 from nextscale.jobs.curate.classes import read_classes
 from nextscale.jobs.curate.originals import Row
+from nextscale.jobs.curate.pictures.neighbour_index import Metric, NeighbourIndex, Vectors, quantise
 from nextscale.jobs.curate.pictures.thumbnails import thumbnails_of
 from nextscale.jobs.curate.show import sample, show
 from nextscale.jobs.curate.stages import publish_decided
@@ -64,6 +66,9 @@ _NEIGHBOURS = 30
 _ROWS_AT_ONCE = 1024
 """The number of photos whose similarities are in memory at once."""
 
+MAX_EXACT = 1 << 14
+"""The size of a class up to which all pairs are compared. Beyond it, an index finds the neighbours."""
+
 
 def run(spec: JobSpec[TypicalSettings], report: Reporter) -> Manifest:
     """Choose each photo's crop, and keep the photos that are most typical of their folder, up to a quota.
@@ -80,7 +85,8 @@ def run(spec: JobSpec[TypicalSettings], report: Reporter) -> Manifest:
     catalogue, changed = kept_rows(marked), marked.filter(pc.not_equal(marked["status"], "kept"))
     rows = [measured[source] for source in catalogue["source"].to_pylist()]
     classes, catalogue = read_classes(folder), _add_crops(catalogue, rows, spec.settings)
-    catalogue = _apply_quotas(catalogue, rows, classes, spec.settings.max_images)
+    with open_array_steps(spec, report) as steps:
+        catalogue = _apply_quotas(catalogue, rows, classes, spec.settings.max_images, steps)
     _report_empty_classes(report, catalogue, classes)
     output, scored = Output(spec.output), only_input(spec, "t2i/scored")
     show_decided(output, report, catalogue, scored, lambda row: f"{row[TYPICALITY]:.2f}")
@@ -103,7 +109,7 @@ def split_quota(sizes: Mapping[str, int], total: int) -> dict[str, int]:
 
 
 def measure_typicality(
-    embeddings_ND: npt.NDArray[np.float64], prominences_N: npt.NDArray[np.float64]
+    embeddings_ND: Vectors, prominences_N: npt.NDArray[np.float64], steps: ArraySteps | None = None
 ) -> npt.NDArray[np.float64]:
     """Return the mean cosine similarity [N] of each photo of a class to its nearest neighbours.
 
@@ -113,12 +119,25 @@ def measure_typicality(
 
     Args:
         embeddings_ND: the photos' embeddings, of unit length.
+        steps: the job's workers. Without them, a large class is searched in this process.
     """
     if len(embeddings_ND) < 4:
         return np.ones(len(embeddings_ND))
     close_ups_M = np.flatnonzero(prominences_N >= np.median(prominences_N))
-    count, close_ups_MD = min(_NEIGHBOURS, max(1, len(close_ups_M) // 5)), embeddings_ND[close_ups_M]
-    means = []
+    count = min(_NEIGHBOURS, max(1, len(close_ups_M) // 5))
+    if len(embeddings_ND) > MAX_EXACT:
+        integers_ND = quantise(embeddings_ND)
+        found = NeighbourIndex(integers_ND[close_ups_M], Metric(), steps or ArraySteps()).find(
+            integers_ND, count + 1
+        )
+        is_other_NK = (found.rows_MK >= 0) & (
+            close_ups_M[found.rows_MK] != np.arange(len(integers_ND))[:, None]
+        )
+        is_used_NK = is_other_NK & (is_other_NK.cumsum(axis=1, dtype=np.int8) <= count)
+        sums_N = found.cosines_MK.sum(axis=1, dtype=np.float64, where=is_used_NK)
+        return np.asarray(sums_N / is_used_NK.sum(axis=1).clip(min=1)).round(4)
+    embeddings_ND = embeddings_ND.astype(np.float64)
+    close_ups_MD, means = embeddings_ND[close_ups_M], []
     for rows_R in np.array_split(np.arange(len(embeddings_ND)), -(-len(embeddings_ND) // _ROWS_AT_ONCE)):
         similarities_RM = np.where(rows_R[:, None] == close_ups_M, -1, embeddings_ND[rows_R] @ close_ups_MD.T)
         means.append(np.partition(similarities_RM, -count, axis=1)[:, -count:].mean(axis=1))
@@ -138,7 +157,11 @@ def _add_crops(catalogue: pa.Table, rows: Sequence[Row], settings: TypicalSettin
 
 
 def _apply_quotas(
-    catalogue: pa.Table, rows: Sequence[Row], classes: Mapping[str, str], max_images: int | None
+    catalogue: pa.Table,
+    rows: Sequence[Row],
+    classes: Mapping[str, str],
+    max_images: int | None,
+    steps: ArraySteps,
 ) -> pa.Table:
     members = defaultdict(list)
     for number, row in enumerate(rows):
@@ -148,7 +171,7 @@ def _apply_quotas(
     for name, numbers in members.items():
         embeddings_ND = np.stack([np.frombuffer(rows[number][EMBEDDING], "<f2") for number in numbers])
         prominences_N = np.array([rows[number][PROMINENCE] for number in numbers])
-        typicality[numbers] = measure_typicality(embeddings_ND.astype(np.float64), prominences_N)
+        typicality[numbers] = measure_typicality(embeddings_ND, prominences_N, steps)
         ranked = sorted(numbers, key=lambda one: -typicality[one] - PROMINENCE_WEIGHT * rows[one][PROMINENCE])
         for rank, number in enumerate(ranked[quotas[name] :], quotas[name] + 1):
             details[number] = f"rank {rank} of {len(numbers)}, the quota is {quotas[name]}"

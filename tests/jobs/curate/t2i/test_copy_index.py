@@ -49,6 +49,16 @@ def test_semantic_duplicates_are_found_across_the_borders_of_cells(monkeypatch):
     assert find_semantic_duplicates(vectors_ND, 0.97, ArraySteps()) != expected
 
 
+def test_a_large_index_finds_the_duplicates_within_the_shortlists_of_its_regions(monkeypatch):
+    vectors_ND = plant_duplicates(200)
+    monkeypatch.setattr(neighbour_index, "CELLS_PER_REGION", 4)
+    monkeypatch.setattr(neighbour_index, "SHORTLIST", 32)
+    assert find_semantic_duplicates(vectors_ND, 0.97, ArraySteps()) == embedding_duplicates(vectors_ND, 0.97)
+    for name in ("SHORTLIST", "PROBES"):
+        monkeypatch.setattr(neighbour_index, name, 2)
+    assert find_semantic_duplicates(vectors_ND, 0.97, ArraySteps()) != embedding_duplicates(vectors_ND, 0.97)
+
+
 def test_the_copies_of_one_image_do_not_hide_another_kept_image():
     angles_N = np.radians([0, 21, *[9] * 20, 12])
     vectors_ND = np.stack([np.cos(angles_N), np.sin(angles_N)], axis=1).astype(np.float16)

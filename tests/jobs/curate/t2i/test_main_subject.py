@@ -19,7 +19,9 @@ from nextscale.infra.config.inference import Inference
 from nextscale.infra.errors import UserError
 from nextscale.jobs.common.media.images import decode
 from nextscale.jobs.common.runtime.batch_runner import Runner
+from nextscale.jobs.curate.pictures import neighbour_index
 from nextscale.jobs.curate.t2i.glossary import _MAIN_SUBJECT
+from nextscale.jobs.curate.t2i.main_subject import typical
 from nextscale.jobs.curate.t2i.main_subject.attention import SubjectFinder, find_square
 from nextscale.jobs.curate.t2i.main_subject.crop import crop_original
 from nextscale.jobs.curate.t2i.main_subject.typical import MIN_PROMINENCE, measure_typicality, split_quota
@@ -65,6 +67,17 @@ def test_both_common_varieties_are_typical_and_outliers_are_not(scale):
     embeddings_ND = embed_varieties([0] * 12 * scale + [1] * 6 * scale + [2, 3, 4])
     typicality_N = measure_typicality(embeddings_ND, np.ones(len(embeddings_ND)))
     assert typicality_N[:-3].min() > 0.9 > 0.3 > typicality_N[-3:].max()
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_the_index_of_a_large_class_gives_the_typicality_of_comparing_all_pairs(monkeypatch, seed):
+    rng = np.random.default_rng(seed)
+    embeddings_ND, prominences_N = embed_varieties(rng.geometric(0.5, 600).clip(max=7)), rng.random(600)
+    exact_N = measure_typicality(embeddings_ND, prominences_N)
+    monkeypatch.setattr(typical, "MAX_EXACT", 0)
+    assert 0 < np.abs(measure_typicality(embeddings_ND, prominences_N) - exact_N).max() < 0.001
+    monkeypatch.setattr(neighbour_index, "COMPARED", 8)
+    assert np.abs(measure_typicality(embeddings_ND, prominences_N) - exact_N).max() > 0.01
 
 
 def test_a_variety_without_clear_subjects_is_not_typical_but_a_tiny_class_is():
