@@ -25,7 +25,7 @@ from bench.orchestration.photo_runs import SELECTION, list_settings, measure_run
 from bench.orchestration.photo_sets import PhotoSet, build_set
 from bench.orchestration.rate_fit import Point, fit_rates
 from nextscale.infra.outputs.manifest import read_manifest
-from nextscale.jobs.plan.estimate.rates import RATES, Rate, Rates
+from nextscale.jobs.plan.estimate.rates import RATES, Rate, Rates, read_rates
 from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 from nextscale.pipelines.workspace.work_estimate import recipe_work
 
@@ -161,6 +161,7 @@ def write_rates(bench: Bench) -> None:
     rates = Rates(
         machine="{processor}, {cores} cores".format(**hardware()),
         workers_start=round(trainings["training/two"]["seconds"] - trainings["training/one"]["seconds"], 1),
+        large_drops=read_rates().large_drops,
         jobs=dict(sorted((fit_rates(others, cores, ("per_record", "per_megapixel")) | photos).items())),
     )
     RATES.write_text(rates.model_dump_json(indent=1, exclude_defaults=True) + "\n")

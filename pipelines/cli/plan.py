@@ -10,7 +10,7 @@ import os
 from collections.abc import Mapping, Sequence
 from dataclasses import asdict, replace
 from functools import partial
-from typing import TYPE_CHECKING, Annotated, Any
+from typing import TYPE_CHECKING, Annotated, Any, Literal
 
 import typer
 
@@ -167,8 +167,9 @@ def plan(
         planned_card = memory.hardware.card if memory else None
         speed = tflops or assume_tflops(planned_card)
         without_fp16 = planned_card.speed_without_fp16 if planned_card else 1.0
+        kind: Literal["ray_jobs", "local"] = "ray_jobs" if planned.launcher == "ray_jobs" else "local"
         cluster = fill_in_cluster(
-            Cluster(cpus, gpus, speed, cpu_price, gpu_price, speed_without_fp16=without_fp16),
+            Cluster(cpus, gpus, speed, cpu_price, gpu_price, speed_without_fp16=without_fp16, kind=kind),
             workspace.home,
             _find_given_runs(runs, context),
             write_speed,

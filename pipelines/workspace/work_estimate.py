@@ -131,11 +131,13 @@ def fill_in_cluster(
         raise UserError("must be a finite number", "--write-speed", "Give it in MB/s, such as 2000")
     memory = read_memory_gib() if 4 <= cluster.cpus == count_cores() else math.inf
     machines = math.ceil(cluster.cpus / _CORES_PER_MACHINE)
+    has_other_machines = machines > 1 and cluster.cpus > count_cores()
     return replace(
         cluster,
         runs=runs or read_max_runs() or count_local_slots(cluster.cpus, memory),
         write_speed=write_speed or (BUCKET_SPEED * machines if storage.is_remote(home) else DISK_SPEED),
         min_records_on_worker=MIN_RECORDS_ON_WORKER,
+        kind="ray_address" if cluster.kind == "local" and has_other_machines else cluster.kind,
     )
 
 

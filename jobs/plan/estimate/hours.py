@@ -11,7 +11,7 @@ from nextscale.infra.hardware.freed_memory import release_freed_memory
 from nextscale.jobs.common.runtime.decoding import _MAX_THREADS
 from nextscale.jobs.common.vlm.settings import TransformersModel
 from nextscale.jobs.plan.estimate.gpu_cards import H100, Card
-from nextscale.jobs.plan.estimate.rates import Observed, Rates
+from nextscale.jobs.plan.estimate.rates import Observed, Rates, SerialRate
 from nextscale.jobs.plan.estimate.work import Work
 
 ASSUMED_TFLOPS = 400.0
@@ -24,8 +24,8 @@ _THREADS_GAIN = 0.65
 """The assumed exponent of a worker's speed-up with threads: two threads make it 1.6 times as fast."""
 CORE_SECONDS_PER_ANSWER = 5.0
 """The assumed CPU core-seconds per answer of a small vision-language model run with transformers."""
-RECORDING_SECONDS, CHECKING_SECONDS = 1.0, 2e-5
-"""The assumed seconds per job and per record for recording and checking outputs, one output at a time."""
+RECORDING_SECONDS = 1.0
+"""The assumed seconds for recording an output in Dagster, which happens one output at a time."""
 DISK_SPEED, BUCKET_SPEED = 500.0, 250.0
 """The assumed MB/s at which a home is written: on a disk, and from each machine to a bucket."""
 
@@ -49,7 +49,9 @@ class Cluster:
     write_speed: float = DISK_SPEED
     """The MB/s at which all workers together write to the home."""
     min_records_on_worker: float = math.inf
-    """The size from which drops are filtered in parallel. Smaller drops are filtered one after another."""
+    """The size from which a drop's job may move to a worker. The jobs of smaller drops take turns."""
+    kind: Literal["local", "ray_address", "ray_jobs"] = "local"
+    """How the run reaches its workers, which determines what moves; see `assets/execution/run_slots.py`."""
     has_measured_gpus: bool = True
     """Whether the plan is for this machine's GPU model, to which the home's measured GPU times apply."""
     speed_without_fp16: float = 1.0
@@ -104,8 +106,9 @@ def estimate(work: Work, cluster: Cluster, rates: Rates) -> Estimate:
     if gpus and need.gpu and not work.is_training:  # Each GPU's worker decodes in a few threads.
         cores = min(cluster.cpus, gpus * _MAX_THREADS)
     # The drivers of one run take turns, unless they move to workers.
-    are_on_workers = step.only_decides and work.records / work.jobs >= cluster.min_records_on_worker
-    in_turn = 0 if are_on_workers and at_once > 1 else need.serial
+    is_large = work.records / work.jobs >= cluster.min_records_on_worker
+    are_on_workers = is_large and (step.only_decides or cluster.kind != "local")
+    in_turn = need.serial / at_once if are_on_workers else need.serial
     limits: dict[Limit, float] = {
         "cores": max(need.core / cluster.cpus, need.serial / at_once + (need.core - need.serial) / cores),
         "GPUs": need.gpu / (gpus or 1),
@@ -115,8 +118,10 @@ def estimate(work: Work, cluster: Cluster, rates: Rates) -> Estimate:
     start = rate.start + (rates.workers_start if work.is_training and (work.workers > 1 or gpus) else 0)
     seconds = max(limits.values()) + start * work.jobs / at_once + rate.warm_up
     is_checked = step.by_drop or step.job == "pack.run"
-    recording = work.jobs * RECORDING_SECONDS + work.records * CHECKING_SECONDS if is_checked else 0
-    serial = max(in_turn, recording)
+    checking = work.records * rates.large_drops.get(step.job, SerialRate()).checks
+    if is_large and step.by_drop and cluster.kind == "ray_address":
+        checking /= at_once
+    serial = max(in_turn, work.jobs * RECORDING_SECONDS + checking if is_checked else 0)
     # Other drops go on while an output is checked, so the checks limit only a stage that is faster than them.
     seconds = max(seconds, serial) if at_once > 1 or not step.by_drop else seconds
     is_one_process = (work.in_order or work.jobs <= 1) and work.workers <= 1 and not work.is_training
@@ -156,8 +161,11 @@ class _Seconds:
 def _count_seconds(work: Work, cluster: Cluster, rates: Rates, on_gpu: bool) -> _Seconds:
     """Apply the rates to an asset's work. Measurements on the same kind of device take precedence."""
     step, note = work.step, work.note
-    core = work.core_seconds + sum(rates.of(key).count_core_seconds(one) for key, one in work.amounts)
+    core = sum(rates.of(key).count_core_seconds(one) for key, one in work.amounts)
     serial = work.records * rates.of(step.job).serial + work.shards * rates.of(step.job).serial_per_shard
+    if large := rates.large_drops.get(step.job):
+        core, serial = (max(one, work.records * (large.job + large.checks)) for one in (core, serial))
+    core += work.core_seconds
     is_local = any(isinstance(value, TransformersModel) for _, value in step.settings or ())
     gpu, answering = 0.0, work.answers / ASSUMED_ANSWERS
     seen, uses_gpu = step.observed or Observed(), on_gpu and bool(work.passes or (work.answers and is_local))

@@ -56,6 +56,14 @@ ASSUMED = Rate(start=5, per_record=0.02, bytes=200)
 _FREE = Rate()
 
 
+class SerialRate(BaseModel):
+    """The core-seconds per record of a large drop that are spent outside the work units."""
+
+    job: float = 0
+    checks: float = 2e-5
+    """The time of the output's checks. The default is an assumption."""
+
+
 class Rates(BaseModel):
     """The measured rates of all jobs on one machine."""
 
@@ -64,6 +72,8 @@ class Rates(BaseModel):
     """The extra start-up seconds of a training that launches separate workers."""
     jobs: dict[str, Rate] = {}
     """The rates by the job's module name below `jobs`. The key of a part of a job is `<job>+<part>`."""
+    large_drops: dict[str, SerialRate] = {}
+    """The rates that `bench/orchestration/growth.py` has measured. Small runs may underestimate them."""
 
     def of(self, job: str) -> Rate:
         """Return the rate for a key of `jobs`. An unmeasured job gets `ASSUMED`, and a part is free."""

@@ -18,7 +18,7 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.plan.estimate.gpu_cards import parse_card
 from nextscale.jobs.plan.estimate.hours import Cluster, assume_tflops, estimate
 from nextscale.jobs.plan.estimate.networks import Pass, counted, encoder_pass
-from nextscale.jobs.plan.estimate.rates import Observed, Rate, Rates, read_rates
+from nextscale.jobs.plan.estimate.rates import Observed, Rate, Rates, SerialRate, read_rates
 from nextscale.jobs.plan.estimate.settings import Records
 from nextscale.jobs.plan.estimate.sources import survey
 from nextscale.jobs.plan.estimate.work import Step, Work
@@ -125,6 +125,14 @@ def test_drops_are_filtered_side_by_side_only_on_workers():
     )
     assert (on_workers.seconds, in_turn.seconds) == pytest.approx((10_000 / 48, 10_000))
     assert in_turn.limit == "driver"
+
+
+@pytest.mark.parametrize(("kind", "serial"), [("local", 4000), ("ray_jobs", 1050), ("ray_address", 80)])
+def test_only_the_work_that_stays_in_the_commands_process_is_serial(kind, serial):
+    rates = Rates(jobs={"train.run": Rate()}, large_drops={"train.run": SerialRate(job=0.003, checks=0.001)})
+    work = Work(replace(STEP, by_drop=True), records=1_000_000, jobs=50, workers=8)
+    cluster = Cluster(1000, runs=50, min_records_on_worker=10_000, kind=kind)
+    assert estimate(work, cluster, rates).serial_seconds == pytest.approx(serial)
 
 
 def test_a_measured_rate_replaces_the_estimate_only_on_the_same_kind_of_device():

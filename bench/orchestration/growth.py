@@ -1,0 +1,189 @@
+"""Measure how the CPU time of each step up to the packs grows from 100,000 to a million records in one drop.
+
+    OMP_NUM_THREADS=1 python -m bench.orchestration.growth WORK [--records N ...] [--steps KEY ...]
+
+The real jobs and checks of the recipe `one-node` run in this process, on the data of `bench.data.drop_data`.
+A step's time has three parts: its job, the work units of searches and of packing, and its checks. The units
+that decode images or run networks are replaced by stand-ins, whose time does not count. They handle one shard
+each, so their time is linear. The search for altered copies is off.
+
+WORK keeps the outputs and each finished measurement, and needs 15 GB. A run with all steps and the default
+sizes writes the results file and the `large_drops` of `rates.json`, and fails if a step's time grows more
+than 12 times.
+"""
+
+from __future__ import annotations
+
+import argparse
+import pickle
+import shutil
+from collections import Counter
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import ExitStack
+from functools import partial
+from pathlib import Path
+from time import process_time
+from typing import Any
+from unittest.mock import patch
+
+from tests.jobs.support import publish_tokenizer
+from tests.unfitted import draft
+
+from bench.data import drop_data
+from bench.harness import kept, write_result
+from nextscale.assets.checks import Context, Published
+from nextscale.assets.graph import job_assets
+from nextscale.infra.job import JobSpec, load_job
+from nextscale.infra.outputs.manifest import Output, digest
+from nextscale.infra.reporter import SilentReporter
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.runtime import units
+from nextscale.jobs.common.runtime.unit_worker import Outcome, Unit, run_unit
+from nextscale.jobs.pack.steps import Steps
+from nextscale.jobs.plan.estimate import rates
+from nextscale.jobs.tokenize.extract import run as extract
+
+SIZES, MAX_GROWTH = (100_000, 1_000_000), 12
+_WARM_UP = 1000
+
+_SETTINGS = [
+    "sources.t2i={kind: scenes, count: 1}",
+    "sources.text={kind: jsonl, uri: texts.jsonl}",
+    "curation.t2i.altered_copies=null",
+    "tokens.only_used=false",
+    "tokens.device=cpu",
+    "model={pretrained: null, preset: tiny, text_tokenizer: builtin}",
+]
+_SELECTING = [
+    f"curation.t2i.selection.min_similarity={drop_data.SIMILARITY}",
+    "curation.t2i.main_subject={}",
+    "curation.t2i.embedding={}",
+]
+
+STEPS: dict[str, Callable[..., Any] | None] = {
+    "t2i/scored": drop_data.score_images,
+    "t2i/score_unlicensed": drop_data.call_plugin,
+    "t2i/filtered": None,
+    "t2i/topics": None,
+    "t2i/balanced": None,
+    "t2i/deduplicated": None,
+    "t2i/captioned": drop_data.write_tar,
+    "tokens/t2i": drop_data.extract_tokens,
+    "packs/alignment": None,
+    "text/filtered": None,
+    "t2i/selected": None,
+    "t2i/typical": None,
+}
+"""The measured steps with the stand-ins for their units. The last two need the settings `_SELECTING`."""
+
+
+def _prepare_input(home: Path, key: str, records: int, is_earlier: bool) -> str:
+    """Return the folder of a step's input. An input that no measured step builds is written first."""
+    folder = home / "curated" / key / ("earlier" if is_earlier else "own")
+    if not (folder / "manifest.parquet").exists():
+        if key == "tokenizer/joint":
+            return publish_tokenizer(folder)
+        assert is_earlier or key not in STEPS, f"{key} must run first"
+        spec = JobSpec[Any](
+            asset=key, partition="t2i-0000", fingerprint="", output=str(folder), settings=None
+        )
+        drop_data.write_input(spec, records)
+    return str(folder)
+
+
+def measure_step(home: Path, recipe: Recipe, key: str, records: int) -> dict[str, Any]:
+    """Build and check one output, and return the CPU seconds, the counts and hashes to compare commits by."""
+    asset = next(one for one in job_assets(recipe) if one.key == key)
+    partition = {"none": None, "drop_level": "t2i-0001|256"}.get(asset.partitioning, "t2i-0001")
+    keys = (*asset.inputs, key) if asset.earlier_drops else asset.inputs
+    inputs = {one: [_prepare_input(home, one, records, one == key)] for one in keys}
+    folder, settings = home / "curated" / key / "own", asset.settings(recipe, partition)
+    for old in (folder, home / "cache"):
+        shutil.rmtree(old, ignore_errors=True)
+    names = {"asset": key, "partition": partition, "fingerprint": "", "cache": str(home / "cache")}
+    spec = JobSpec[Any](**names, inputs=inputs, output=str(folder), settings=settings)
+    seconds, stand_in, job = Counter[str](), STEPS[key], load_job(asset.job)
+
+    def run_here(output: Output, pending: Sequence[Unit[Any]], work: Any, *_: object) -> Iterator[Any]:
+        for unit in pending:
+            pickle.dumps(unit)  # A job pays for sending its units.
+            start = process_time()
+            outcome: Outcome = run_unit(unit, output, partial(stand_in, spec) if stand_in else work)
+            seconds["stand_ins" if stand_in else "units"] += process_time() - start
+            yield unit, outcome
+
+    def time_packing_step(*arguments: Any, do: Any = Steps.do) -> Any:
+        """Count a step's only unit as a unit too. It runs in the job's process, but not with more data."""
+        start, receipts = process_time(), do(*arguments)
+        seconds["units"] += process_time() - start if len(receipts) == 1 else 0
+        return receipts
+
+    with ExitStack() as patches:
+        patches.enter_context(patch.object(units, "_outcomes", run_here))
+        patches.enter_context(patch.object(Steps, "do", time_packing_step))
+        # These two need a real tokenizer and real images, and take a fixed time.
+        patches.enter_context(patch.object(extract, "_check", lambda _: {"text_vocabulary": 256}))
+        patches.enter_context(patch.object(extract, "decoded_back", lambda *_: {}))
+        start = process_time()
+        manifest = job(spec, SilentReporter())
+        seconds["job"] = process_time() - start - seconds.total()
+    context = Context(recipe, asset, lambda: iter(()))
+    output = Published(spec.output, manifest, inputs, settings, asset.records_from, context=context)
+    start = process_time()
+    verdicts = {check.name: check.run(output) for check in asset.checks}
+    seconds["checks"] = process_time() - start
+    assert all(verdicts[check.name].passed for check in asset.checks if check.blocks), verdicts
+    return {
+        "cpu_seconds": {name: round(seconds[name], 2) for name in ("job", "units", "checks")},
+        "job": asset.job.removeprefix("nextscale.jobs.").removesuffix(":run"),
+        "records": manifest.counts.total,
+        "rejected": manifest.counts.rejected,
+        "hash": manifest.hash[:16],
+        "verdicts": digest([one.why for one in verdicts.values()])[:16],
+    }
+
+
+def write_rates(figures: dict[str, Any]) -> None:
+    """Give `nextscale plan` the time that each further record adds to a job and to its checks."""
+    found = {}
+    for small, large in ([one[size] for size in SIZES] for one in figures.values()):
+        seconds = {
+            name: large["cpu_seconds"][name] - small["cpu_seconds"][name] for name in ("job", "checks")
+        }
+        records = large["records"] - small["records"]
+        found[large["job"]] = rates.SerialRate(
+            **{name: float(f"{one / records:.3g}") for name, one in seconds.items()}
+        )
+    updated = rates.read_rates().model_copy(update={"large_drops": found})
+    rates.RATES.write_text(updated.model_dump_json(indent=1, exclude_defaults=True) + "\n")
+
+
+def main(work: Path, records: Sequence[int], steps: Sequence[str]) -> None:
+    """Measure each step at each size, after a small run that does the imports."""
+    work, figures = work.absolute(), dict[str, Any]()
+    plain, selecting = (draft(str(work), "one-node", _SETTINGS + more).recipe for more in ([], _SELECTING))
+    for key in steps:
+        recipe = selecting if key in [*STEPS][-2:] else plain
+        measure_step(work / str(_WARM_UP), recipe, key, _WARM_UP)
+        figures[key] = {}
+        for size in records:
+            run = partial(measure_step, work / str(size), recipe, key, size)
+            figures[key][size] = kept(work / "measured", f"{key.replace('/', '-')}-{size}", run)
+            print(key, size, figures[key][size], flush=True)
+        first, *_, last = (
+            sum(figures[key][size]["cpu_seconds"].values()) for size in (*records, records[-1])
+        )
+        figures[key]["growth"] = round(last / first, 1)
+    if (tuple(records), list(steps)) == (SIZES, list(STEPS)):
+        write_result("growth", figures, ["numpy", "pyarrow"])
+        write_rates(figures)
+        if missed := {key: one["growth"] for key, one in figures.items() if one["growth"] > MAX_GROWTH}:
+            raise SystemExit(f"These steps grow more than {MAX_GROWTH} times: {missed}")
+
+
+if __name__ == "__main__":
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("work", type=Path)
+    parser.add_argument("--records", type=int, nargs="+", default=SIZES)
+    parser.add_argument("--steps", nargs="+", choices=STEPS, default=list(STEPS), metavar="KEY")
+    main(**vars(parser.parse_args()))
