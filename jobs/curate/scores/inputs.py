@@ -162,8 +162,8 @@ def _dialogues(part: ShardRows, settings: PerRecordSettings) -> Iterator[Item]:
 
 
 def _texts(part: ShardRows, settings: PerRecordSettings) -> Iterator[Item]:
-    from nextscale.jobs.curate.text.score import _is_same
+    from nextscale.jobs.curate.text.score import is_same_text
 
     records = read_texts(settings.source, part.shard, settings.max_bytes, part.sources)
-    for row, record in match(part, records, _is_same, "text", skip_changed=True):
+    for row, record in match(part, records, is_same_text, "text", skip_changed=True):
         yield Item(row, record.text or "", files=partial(list, [(record.text or "").encode()]))

@@ -24,7 +24,7 @@ class TextBehaviour(Behaviour):
 
     def build_documents(self, batch: ShardRows, source: Source, forgotten: str | None) -> Documents:
         """Yield the document of each unchanged text."""
-        from nextscale.jobs.curate.text.mix import text_documents
+        from nextscale.jobs.curate.text.documents import text_documents
 
         return ((document, {}) for document, _ in text_documents(batch, source, ANY_SIZE))
 

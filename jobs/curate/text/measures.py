@@ -64,7 +64,7 @@ class _Words:
         self.texts_W = np.asarray(lists.value_parent_indices().filter(is_word))
         self.counts_N = np.bincount(self.texts_W, minlength=len(texts))
 
-    def average(self, values_V: Integers) -> npt.NDArray[np.float64]:
+    def average(self, values_V: Integers | npt.NDArray[np.bool_]) -> npt.NDArray[np.float64]:
         """Return the mean of a value over each text's words, or 0 for a text without words."""
         sums_N = np.bincount(self.texts_W, values_V[self.indices_W], len(self.counts_N))
         return sums_N / np.maximum(1, self.counts_N)
@@ -80,8 +80,15 @@ def measure_texts(texts: Sequence[str]) -> list[dict[str, Any]]:
     found = _Words(texts)
     vocabulary, characters_N = found.vocabulary, _to_array(map(len, texts))
     lowered = list(map(str.casefold, vocabulary))
-    is_alone_V = _to_array(not word.isascii() and stands_alone(word) for word in vocabulary)
-    has_letter_V = _to_array(word.isalpha() or any(map(str.isalpha, word)) for word in vocabulary)
+    lengths_V = _to_array(map(len, vocabulary))
+    letters = np.frombuffer("".join(vocabulary).encode("utf-32-le"), "<U1")
+    has_letter_V = np.logical_or.reduceat(np.strings.isalpha(letters), lengths_V.cumsum() - lengths_V)
+    # For printable ASCII, folding only changes the case, and no character stands alone.
+    others = [n for n, word in enumerate(vocabulary) if not (word.isascii() and word.isprintable())]
+    folded = lowered.copy()
+    for n, word in zip(others, fold_each([vocabulary[n] for n in others]), strict=True):
+        folded[n] = word
+    lengths_V[[n for n in others if stands_alone(vocabulary[n])]] = _USUAL_LENGTH
     symbols_N = _to_array(text.count("#") + sum(map(text.count, _ELLIPSES)) for text in texts)
     stop_phrases_N = _to_array(
         not one.isascii() and sum(map(one.__contains__, _STOP_PHRASES)) for one in texts
@@ -90,7 +97,7 @@ def measure_texts(texts: Sequence[str]) -> list[dict[str, Any]]:
     columns = {
         "characters": characters_N,
         "words": found.counts_N,
-        "word_length": found.average(np.where(is_alone_V, _USUAL_LENGTH, _to_array(map(len, vocabulary)))),
+        "word_length": found.average(lengths_V),
         "symbols": symbols_N / np.maximum(1, found.counts_N),
         "alphabetic": found.average(has_letter_V),
         "stop_words": _count_stop_words(found, lowered) + stop_phrases_N,
@@ -99,7 +106,7 @@ def measure_texts(texts: Sequence[str]) -> list[dict[str, Any]]:
         "repeated_lines": repeats_N,
         "top_phrase": _measure_top_phrases(found, lowered) / np.maximum(1, characters_N),
     }
-    rows = zip(*(one.tolist() for one in columns.values()), _compute_signatures(found), strict=True)
+    rows = zip(*(one.tolist() for one in columns.values()), _compute_signatures(found, folded), strict=True)
     return [dict(zip((*columns, "signature"), row, strict=True)) for row in rows]
 
 
@@ -154,13 +161,13 @@ def _measure_top_phrases(found: _Words, lowered: list[str]) -> Integers:
     return characters_N
 
 
-def _compute_signatures(found: _Words) -> list[bytes]:
-    """Return the MinHash signature of each text's shingles, ignoring case and surrounding punctuation.
+def _compute_signatures(found: _Words, folded: list[str]) -> list[bytes]:
+    """Return the MinHash signature of each text's shingles, given the vocabulary after `fold`.
 
-    A text of fewer than five words has one shingle. Signatures are stored, so a change of these hashes needs
-    new versions of text/scored and web/scored.
+    The punctuation around a word is ignored. A text of fewer than five words has one shingle. Signatures are
+    stored, so a change of these hashes needs new versions of text/scored and web/scored.
     """
-    plain = map(str.encode, map(str.strip, fold_each(found.vocabulary), repeat(_PUNCTUATION)))
+    plain = map(str.encode, map(str.strip, folded, repeat(_PUNCTUATION)))
     # The checksums start from 1, so that a word of only punctuation differs from the padding.
     hashes_V = np.fromiter(map(zlib.crc32, plain, repeat(1)), np.uint64)
     missing_N = np.maximum(0, SHINGLE_WORDS - found.counts_N)

@@ -7,7 +7,7 @@ has one row per input record of all drops, including the records that earlier st
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Iterator, Mapping
+from collections.abc import Mapping
 from fractions import Fraction
 from functools import partial
 from itertools import groupby
@@ -17,12 +17,9 @@ import pyarrow as pa
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.outputs.catalogue import BASE_FIELDS, SOURCE_CHANGED, Counts, count_rows
-from nextscale.infra.outputs.document import Document, TextSegment
-from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, Receipt, read_manifest
-from nextscale.infra.outputs.splits import split_metadata
+from nextscale.infra.outputs.manifest import Manifest, Output, read_manifest
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.charts.bars import bar_chart
-from nextscale.jobs.common.formats.tar_writer import publish_documents
 from nextscale.jobs.common.runtime.units import Unit, run_units
 from nextscale.jobs.curate.catalogue import (
     CATALOGUE,
@@ -35,16 +32,13 @@ from nextscale.jobs.curate.catalogue import (
     rejected_before,
     with_stage,
 )
-from nextscale.jobs.curate.originals import UNIT_BYTES, Row, ShardRows, cut, list_unread, match
+from nextscale.jobs.curate.originals import Row, ShardRows
 from nextscale.jobs.curate.quotas import choose
-from nextscale.jobs.curate.redaction.apply import redact_documents
 from nextscale.jobs.curate.show import show, show_stages
 from nextscale.jobs.curate.text.dialogue_copies import SENTENCES
-from nextscale.jobs.curate.text.score import FAMILY, _is_same
+from nextscale.jobs.curate.text.documents import write_unit
+from nextscale.jobs.curate.text.score import FAMILY
 from nextscale.jobs.curate.text.settings import TextMixSettings
-from nextscale.jobs.ingest.sources import ChatRecord, Turn
-from nextscale.jobs.ingest.sources.read import read_texts
-from nextscale.jobs.ingest.sources.settings import Source
 from nextscale.jobs.ingest.sources.shards import read_shards
 
 STAGES = ("scored", "filtered", "mixed")
@@ -178,38 +172,5 @@ def _plan(rows: list[Row], drops: Mapping[str, str]) -> list[Unit[ShardRows]]:
     return units
 
 
-def write_unit(unit: Unit[ShardRows], output: Output, settings: TextMixSettings) -> Receipt:
-    """Re-read one shard's chosen texts, and publish them as documents in tars of bounded size."""
-    entries: list[FileEntry] = []
-    written: list[str] = []
-    for part in cut(
-        text_documents(unit.payload, settings.source, settings.max_bytes), lambda one: one[1], UNIT_BYTES
-    ):
-        name = f"data/{unit.name}-{len(entries):03d}.tar"
-        documents = redact_documents(((document, {}) for document, _ in part), settings.redact)
-        entries.append(publish_documents(output, name, documents))
-        written += [document.metadata["source"] for document, _ in part]
-        part.clear()  # Keep only one tar's texts in memory.
-    changed = list_unread(unit.payload, written)
-    counts = Counts(total=unit.size, kept=len(written), errored=len(changed))
-    metadata = {SOURCE_CHANGED: changed} if changed else {}
-    return Receipt(unit=unit.name, files=tuple(entries), counts=counts, metadata=metadata)
-
-
 def _drop_hashes(catalogue: pa.Table) -> pa.Table:
     return catalogue.drop_columns([name for name in _HASHES if name in catalogue.column_names])
-
-
-def text_documents(part: ShardRows, source: Source, max_bytes: int) -> Iterator[tuple[Document, int]]:
-    """Yield a document for each chosen text of a shard, together with the text's length in bytes."""
-    records = read_texts(source, part.shard, max_bytes, part.sources)
-    for row, record in match(part, records, _is_same, "text", skip_changed=True):
-        assert record.text is not None
-        turns = record.turns if isinstance(record, ChatRecord) else (Turn("assistant", record.text),)
-        document = Document(
-            sample_id=row["sample_id"],
-            family=FAMILY,
-            segments=tuple(TextSegment(text=turn.text, loss=turn.role == "assistant") for turn in turns),
-            metadata={"source": row["source"], "subset": row["subset"]} | split_metadata(record.split),
-        )
-        yield document, len(record.text.encode())

@@ -53,8 +53,8 @@ _DIALOGUE_FIELDS = (pa.field("turns", pa.int64()), pa.field(SENTENCES, pa.binary
 
 OPENING_CHARACTERS = 120
 
-_BATCH_CHARACTERS = 1 << 21
-"""The number of characters that are measured at once. A larger batch has fewer distinct words per text."""
+_BATCH_CHARACTERS = 1 << 20
+"""The number of characters that are measured at once. The arrays of a larger batch outgrow a CPU cache."""
 
 _TEXT = "unmeasured_text"
 """The key under which a row carries its text from `_describe_record` to `_add_measures`."""
@@ -126,6 +126,6 @@ def _content(record: TextRecord) -> bytes:
     return (record.text or "").encode()
 
 
-def _is_same(row: Row, record: TextRecord) -> bool:
+def is_same_text(row: Row, record: TextRecord) -> bool:
     """Return whether a re-read text still has the checksum that was stored when it was measured."""
     return record.text is not None and hashlib.sha256(_content(record)).hexdigest() == row["sha256"]
