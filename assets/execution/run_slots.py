@@ -119,7 +119,8 @@ def _is_large_drop(place: Place, project: Project) -> bool:
     is_drop = asset.partitioning.startswith("drop") and runs_beside_others(asset)
     if not is_drop or project.recipe.launcher != "in_process":
         return False
-    manifests = list(filter(None, map(project.find_manifest, place.upstream[asset.inputs[0]])))
+    folders = (folder for key in asset.inputs[:1] for folder in place.upstream.get(key, ()))
+    manifests = list(filter(None, map(project.find_manifest, folders)))
     if records := sum(one.counts.total for one in manifests):
         return records >= MIN_RECORDS_ON_WORKER
     # A listing does not count the records inside archives.

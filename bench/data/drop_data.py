@@ -164,7 +164,11 @@ def write_tar(spec: JobSpec[Any], unit: Unit[Any]) -> Receipt:
     for row in sorted(unit.payload.rows, key=lambda row: row["sample_id"]):
         name = format_id(row["sample_id"])
         members.append(image._replace(name=f"{name}.0.jpg"))
-        members.append(Member.holding(f"{name}.json", document_of(row).model_dump_json().encode()))
+        # Only the documents on the contact sheet are parsed. The others need only their size.
+        text = (
+            document_of(row).model_dump_json() if len(members) < 64 else f"{row['text']}{row['sha256']:400}"
+        )
+        members.append(Member.holding(f"{name}.json", text.encode()))
     TarIndex(f"{spec.output}/{path}", members, entry.identity).publish()
     return _finish(unit, entry)
 
@@ -234,6 +238,8 @@ def write_input(spec: JobSpec[Any], records: int) -> None:
         if spec.asset == "t2i/deduplicated":
             columns = {"sample_id": ~columns["sample_id"]} | _draw_looks(shard, 0)
             rows.append(pa.table(columns))
+        elif spec.asset == "t2i/captioned":
+            files.append(output.publish(f"data/{shard.name}.tar", b"", shard.records))
         elif name := score_name(spec.asset):
             schema = pa.schema([*MEASURED_FIELDS, (name, pa.float64())])
             rows.append(_tabulate(schema, columns | {name: 0.0}))

@@ -7,7 +7,7 @@ A step's time has three parts: its job, the work units of searches and of packin
 that decode images or run networks are replaced by stand-ins, whose time does not count. They handle one shard
 each, so their time is linear. The search for altered copies is off.
 
-WORK keeps the outputs and each finished measurement, and needs 15 GB. A run with all steps and the default
+WORK keeps the outputs and each finished measurement, and needs 15 GB. A run with the default
 sizes writes the results file and the `large_drops` of `rates.json`, and fails if a step's time grows more
 than 12 times.
 """
@@ -67,23 +67,24 @@ STEPS: dict[str, Callable[..., Any] | None] = {
     "t2i/topics": None,
     "t2i/balanced": None,
     "t2i/deduplicated": None,
-    "t2i/captioned": drop_data.write_tar,
     "tokens/t2i": drop_data.extract_tokens,
     "packs/alignment": None,
     "text/filtered": None,
     "t2i/selected": None,
     "t2i/typical": None,
+    "t2i/captioned": drop_data.write_tar,
 }
-"""The measured steps with the stand-ins for their units. The last two need the settings `_SELECTING`."""
+"""The measured steps with the stand-ins for their units."""
 
 
-def _prepare_input(home: Path, key: str, records: int, is_earlier: bool) -> str:
-    """Return the folder of a step's input. An input that no measured step builds is written first."""
-    folder = home / "curated" / key / ("earlier" if is_earlier else "own")
+def _prepare_input(home: Path, key: str, records: int, reader: str) -> str:
+    """Return the folder of an input of the step `reader`. Unless an earlier step builds it, it is made up."""
+    is_built = key in [*STEPS][: [*STEPS].index(reader)]
+    folder = home / "curated" / key / ("own" if is_built else "made-up")
     if not (folder / "manifest.parquet").exists():
         if key == "tokenizer/joint":
             return publish_tokenizer(folder)
-        assert is_earlier or key not in STEPS, f"{key} must run first"
+        assert not is_built, f"{key} must run first"
         spec = JobSpec[Any](
             asset=key, partition="t2i-0000", fingerprint="", output=str(folder), settings=None
         )
@@ -96,7 +97,7 @@ def measure_step(home: Path, recipe: Recipe, key: str, records: int) -> dict[str
     asset = next(one for one in job_assets(recipe) if one.key == key)
     partition = {"none": None, "drop_level": "t2i-0001|256"}.get(asset.partitioning, "t2i-0001")
     keys = (*asset.inputs, key) if asset.earlier_drops else asset.inputs
-    inputs = {one: [_prepare_input(home, one, records, one == key)] for one in keys}
+    inputs = {one: [_prepare_input(home, one, records, key)] for one in keys}
     folder, settings = home / "curated" / key / "own", asset.settings(recipe, partition)
     for old in (folder, home / "cache"):
         shutil.rmtree(old, ignore_errors=True)
@@ -163,7 +164,7 @@ def main(work: Path, records: Sequence[int], steps: Sequence[str]) -> None:
     work, figures = work.absolute(), dict[str, Any]()
     plain, selecting = (draft(str(work), "one-node", _SETTINGS + more).recipe for more in ([], _SELECTING))
     for key in steps:
-        recipe = selecting if key in [*STEPS][-2:] else plain
+        recipe = selecting if key in ("t2i/selected", "t2i/typical") else plain
         measure_step(work / str(_WARM_UP), recipe, key, _WARM_UP)
         figures[key] = {}
         for size in records:
@@ -174,7 +175,7 @@ def main(work: Path, records: Sequence[int], steps: Sequence[str]) -> None:
             sum(figures[key][size]["cpu_seconds"].values()) for size in (*records, records[-1])
         )
         figures[key]["growth"] = round(last / first, 1)
-    if (tuple(records), list(steps)) == (SIZES, list(STEPS)):
+    if tuple(records) == SIZES:
         write_result("growth", figures, ["numpy", "pyarrow"])
         write_rates(figures)
         if missed := {key: one["growth"] for key, one in figures.items() if one["growth"] > MAX_GROWTH}:
