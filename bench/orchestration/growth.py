@@ -144,6 +144,11 @@ def measure_step(home: Path, recipe: Recipe, key: str, records: int) -> dict[str
     }
 
 
+def _measure_warm(work: Path, recipe: Recipe, key: str, records: int) -> dict[str, Any]:
+    measure_step(work / str(_WARM_UP), recipe, key, _WARM_UP)  # This does the imports.
+    return measure_step(work / str(records), recipe, key, records)
+
+
 def write_rates(figures: dict[str, Any]) -> None:
     """Give `nextscale plan` the time that each further record adds to a job and to its checks."""
     found = {}
@@ -160,15 +165,14 @@ def write_rates(figures: dict[str, Any]) -> None:
 
 
 def main(work: Path, records: Sequence[int], steps: Sequence[str]) -> None:
-    """Measure each step at each size, after a small run that does the imports."""
+    """Measure each step at each size that WORK lacks, and record all measurements."""
     work, figures = work.absolute(), dict[str, Any]()
     plain, selecting = (draft(str(work), "one-node", _SETTINGS + more).recipe for more in ([], _SELECTING))
     for key in steps:
         recipe = selecting if key in ("t2i/selected", "t2i/typical") else plain
-        measure_step(work / str(_WARM_UP), recipe, key, _WARM_UP)
         figures[key] = {}
         for size in records:
-            run = partial(measure_step, work / str(size), recipe, key, size)
+            run = partial(_measure_warm, work, recipe, key, size)
             figures[key][size] = kept(work / "measured", f"{key.replace('/', '-')}-{size}", run)
             print(key, size, figures[key][size], flush=True)
         first, *_, last = (
