@@ -17,7 +17,7 @@ from __future__ import annotations
 import argparse
 import pickle
 import shutil
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
 from functools import partial
@@ -83,7 +83,7 @@ def _prepare_input(home: Path, key: str, records: int, reader: str) -> str:
     folder = home / "curated" / key / ("own" if is_built else "made-up")
     if not (folder / "manifest.parquet").exists():
         if key == "tokenizer/joint":
-            return publish_tokenizer(folder)
+            return str(publish_tokenizer(folder))
         assert not is_built, f"{key} must run first"
         spec = JobSpec[Any](
             asset=key, partition="t2i-0000", fingerprint="", output=str(folder), settings=None
@@ -101,9 +101,9 @@ def measure_step(home: Path, recipe: Recipe, key: str, records: int) -> dict[str
     folder, settings = home / "curated" / key / "own", asset.settings(recipe, partition)
     for old in (folder, home / "cache"):
         shutil.rmtree(old, ignore_errors=True)
-    names = {"asset": key, "partition": partition, "fingerprint": "", "cache": str(home / "cache")}
+    names: Any = {"asset": key, "partition": partition, "fingerprint": "", "cache": str(home / "cache")}
     spec = JobSpec[Any](**names, inputs=inputs, output=str(folder), settings=settings)
-    seconds, stand_in, job = Counter[str](), STEPS[key], load_job(asset.job)
+    seconds, stand_in, job = defaultdict[str, float](float), STEPS[key], load_job(asset.job)
 
     def run_here(output: Output, pending: Sequence[Unit[Any]], work: Any, *_: object) -> Iterator[Any]:
         for unit in pending:
@@ -127,7 +127,7 @@ def measure_step(home: Path, recipe: Recipe, key: str, records: int) -> dict[str
         patches.enter_context(patch.object(extract, "decoded_back", lambda *_: {}))
         start = process_time()
         manifest = job(spec, SilentReporter())
-        seconds["job"] = process_time() - start - seconds.total()
+        seconds["job"] = process_time() - start - sum(seconds.values())
     context = Context(recipe, asset, lambda: iter(()))
     output = Published(spec.output, manifest, inputs, settings, asset.records_from, context=context)
     start = process_time()
