@@ -152,7 +152,7 @@ def _measure_warm(work: Path, recipe: Recipe, key: str, records: int) -> dict[st
 def write_rates(figures: dict[str, Any]) -> None:
     """Give `nextscale plan` the time that each further record adds to a job and to its checks."""
     found = {}
-    for small, large in ([one[size] for size in SIZES] for one in figures.values()):
+    for small, large in ([one[str(size)] for size in SIZES] for one in figures.values()):
         seconds = {
             name: large["cpu_seconds"][name] - small["cpu_seconds"][name] for name in ("job", "checks")
         }
@@ -173,10 +173,10 @@ def main(work: Path, records: Sequence[int], steps: Sequence[str]) -> None:
         figures[key] = {}
         for size in records:
             run = partial(_measure_warm, work, recipe, key, size)
-            figures[key][size] = kept(work / "measured", f"{key.replace('/', '-')}-{size}", run)
-            print(key, size, figures[key][size], flush=True)
+            figures[key][str(size)] = kept(work / "measured", f"{key.replace('/', '-')}-{size}", run)
+            print(key, size, figures[key][str(size)], flush=True)
         first, *_, last = (
-            sum(figures[key][size]["cpu_seconds"].values()) for size in (*records, records[-1])
+            sum(figures[key][str(size)]["cpu_seconds"].values()) for size in (*records, records[-1])
         )
         figures[key]["growth"] = round(last / first, 1)
     if tuple(records) == SIZES:
