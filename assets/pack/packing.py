@@ -21,7 +21,9 @@ from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.selection import select
 from nextscale.assets.tokenize.tokens import TOKENIZER, tokens_read
 from nextscale.infra.families import SOURCE_SPECS, TEXT_ONLY
+from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import parse_id
+from nextscale.infra.outputs.manifest import read_table
 from nextscale.infra.outputs.piece_ids import shift_ids
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.stage_packs import find_rebalancing, have_equal_packs
@@ -151,7 +153,7 @@ def _batches(
     """Yield record batches from an output's Parquet files with a path prefix, one file at a time."""
     for path in output.manifest.paths(".parquet"):
         if path.startswith(prefix):
-            yield from output.table(path, columns).combine_chunks().to_batches()
+            yield from read_table(storage.join(output.folder, path), columns).combine_chunks().to_batches()
 
 
 def _catalogue(output: Published, *columns: str) -> Iterator[pa.RecordBatch]:
