@@ -10,6 +10,9 @@ CPU time is summed over its process tree, and memory is the peak of that tree's 
 `curate` runs `t2i/captioned` of the recipe `folder` on 300 photos that are enlarged to 1024x768. Its floor
 decodes them with Pillow. Data-Juicer, in an environment of its own, applies its filters for size, shape and
 aspect ratio and its perceptual hash, which is less work than ours.
+
+The floor of `train` is Ray Train with two workers that do nothing. That of `up` is `dagster dev` with one
+empty asset, and that of `plan` imports the class of the recipe's autoencoder from diffusers.
 """
 
 from __future__ import annotations
@@ -36,15 +39,28 @@ from bench.harness import kept, write_result
 from bench.orchestration.startup import MAIN, _answers
 
 ROOT = Path(__file__).parents[2]
-PHOTOS, TILES, ROWS, IDLE_SECONDS = 300, 10_000, 100_000, 20
+PHOTOS, TILES, IDLE_SECONDS = 300, 10_000, 20
+TABLES = {"status": 100_000, "status_million": 1_000_000}
 
 _DECODE = "import glob, PIL.Image as I\nfor one in glob.glob('photos/*.jpg'): I.open(one).convert('RGB')"
 _LIST = """import sys
 from nextscale.jobs.ingest.sources.discover import discover
 from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
-workspace = draft_with_fit("home", "photos", ["sources.t2i.uri=table"], "off")
+workspace = draft_with_fit("home", "photos", [f"sources.t2i.uri={sys.argv[1]}"], "off")
 workspace.keep_recipe()
 discover(workspace.recipe, workspace.home)"""
+_RAY_TRAIN = """import os, ray.train, ray.train.torch
+from nextscale.infra.launching.local_ray import ensure_ray
+from nextscale.jobs.common.training.launching.loopback import LoopbackConfig
+os.environ["RAY_TRAIN_ENABLE_PREEMPTION_WATCHER"] = "0"
+ensure_ray()
+ray.train.torch.TorchTrainer(
+    lambda: None,
+    torch_config=LoopbackConfig(),
+    scaling_config=ray.train.ScalingConfig(num_workers=2),
+    run_config=ray.train.RunConfig(storage_path=os.path.abspath("home")),
+).fit()"""
+_AUTOENCODER = "from diffusers import AutoencoderKL"
 _TRAIN = "run", "--select=training/finetune"
 
 Cost = dict[str, float]
@@ -99,27 +115,35 @@ def nextscale(*arguments: str) -> list[str]:
 
 
 def write_inputs(photos: Path, work: Path) -> Cost:
-    """Write the large photos, the tiles and a table of copies of the tiles, and pack the tiles."""
+    """Write the large photos and the tiles, and pack the tiles."""
     for number, file in enumerate(sorted(photos.rglob("*.jpg"))[:PHOTOS]):
         large = Image.open(file).convert("RGB").resize((1024, 768), Image.Resampling.BICUBIC)
         save_tile(
             (large, f"A photo of {file.parent.name}, number {number}."), work / f"photos/{number:03}.jpg"
         )
-    tiles, names = cut_tiles(photos), [f"{number // 1000:03}/{number:06}.jpg" for number in range(ROWS)]
-    for name in names[:TILES]:
-        save_tile(next(tiles), work / "tiles" / name)
-    shutil.rmtree(work / "table", ignore_errors=True)
-    for number, name in enumerate(names):
-        (copy := work / "table" / name).parent.mkdir(parents=True, exist_ok=True)
-        shutil.copyfile(work / "tiles" / names[number % TILES], copy)
-    (work / "table/metadata.csv").write_text(
-        "".join(["file_name,text\n", *(f"{one},a tile\n" for one in names)])
-    )
+    tiles = cut_tiles(photos)
+    for number in range(TILES):
+        save_tile(next(tiles), work / "tiles" / _name_tile(number))
     save_tile(next(tiles), work / "added/added.jpg")
     settings = "--set=sources.t2i.uri=tiles", "--set=replay.share=0", "--set=stages.finetune.steps=4"
     return measure(
         nextscale("run", "--home=packed", "--recipe=finetune", *settings, "--select=packs/*"), work, ROOT
     )
+
+
+def write_table(work: Path, rows: int) -> str:
+    """Write a folder of copies of the tiles with a table of captions, and return the folder's name."""
+    folder = work / f"table-{rows}"
+    if not (table := folder / "metadata.csv").exists():
+        for number in range(rows):
+            (copy := folder / _name_tile(number)).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copyfile(work / "tiles" / _name_tile(number % TILES), copy)
+        table.write_text("".join(["file_name,text\n", *(f"{_name_tile(n)},a tile\n" for n in range(rows))]))
+    return folder.name
+
+
+def _name_tile(number: int) -> str:
+    return f"{number // 1000:03}/{number:06}.jpg"
 
 
 def measure_row(name: str, work: Path, checkout: Path) -> Cost:
@@ -138,8 +162,8 @@ def measure_row(name: str, work: Path, checkout: Path) -> Cost:
         case "add_one":
             shutil.copytree(work / "added", work / "tiles/004", dirs_exist_ok=True)
             return run(nextscale("run", "--select=packs/*"))
-        case "status":
-            run([sys.executable, "-c", _LIST])
+        case "status" | "status_million":
+            run([sys.executable, "-c", _LIST, write_table(work, TABLES[name])])
             return {"first_cpu_seconds": run(nextscale("status"))["cpu_seconds"]} | run(nextscale("status"))
         case "plan":
             run(nextscale("plan", "photos"))
@@ -149,15 +173,36 @@ def measure_row(name: str, work: Path, checkout: Path) -> Cost:
         case "kill":
             command = nextscale(*_TRAIN, "--set=stages.finetune.steps=5000")
             return run(command, until=lambda: "steps, " in (work / "log").read_text(), kills=True)
+    port = find_free_port()
+    return run(nextscale("up", f"--port={port}"), until=await_idle(f"http://127.0.0.1:{port}/dagster/"))
+
+
+def measure_dagster(work: Path) -> Cost:
+    """Measure an idle `dagster dev` that serves one empty asset."""
+    shutil.rmtree(folder := work / "dagster", ignore_errors=True)
+    folder.mkdir()
+    (folder / "dagster.yaml").write_text("telemetry: {enabled: false}\n")
+    (folder / "empty.py").write_text("import dagster\nempty = dagster.asset(name='empty')(lambda: None)\n")
+    port = find_free_port()
+    command = "env", f"DAGSTER_HOME={folder}", sys.executable, "-m", "dagster", "dev", "-f", "empty.py"
+    return measure([*command, f"--port={port}"], folder, ROOT, await_idle(f"http://127.0.0.1:{port}/"))
+
+
+def find_free_port() -> int:
+    """Return a port on the loopback interface that nothing listens on."""
     with socket.create_server(("127.0.0.1", 0)) as free:
-        port = free.getsockname()[1]
+        return int(free.getsockname()[1])
+
+
+def await_idle(url: str) -> Callable[[], bool]:
+    """Return a function that says whether a server first answered at least `IDLE_SECONDS` ago."""
     served: list[float] = []
 
     def is_idle() -> bool:
-        served.extend([time.monotonic()] * (not served and _answers(f"http://127.0.0.1:{port}/dagster/")))
+        served.extend([time.monotonic()] * (not served and _answers(url)))
         return bool(served) and time.monotonic() > served[0] + IDLE_SECONDS
 
-    return run(nextscale("up", f"--port={port}"), until=is_idle)
+    return is_idle
 
 
 def main(photos: Path, work: Path, before: Path, data_juicer: str | None) -> None:
@@ -168,13 +213,16 @@ def main(photos: Path, work: Path, before: Path, data_juicer: str | None) -> Non
     for checkout in checkouts.values():
         subprocess.run([sys.executable, "-m", "compileall", "-q", "-x", "tests|/\\.", checkout], check=True)
     figures: dict[str, Any] = {}
-    for row in ("curate", "add_one", "status", "plan", "train", "up", "kill"):
+    for row in ("curate", "add_one", *TABLES, "plan", "train", "up", "kill"):
         figures[row] = {
             name: kept(work / "rows", f"{row}-{name}", partial(measure_row, row, work, checkout))
             for name, checkout in checkouts.items()
         }
         print(row, figures[row], flush=True)
     figures["curate"]["pillow"] = measure([sys.executable, "-c", _DECODE], work, ROOT)
+    figures["plan"]["imports"] = measure([sys.executable, "-c", _AUTOENCODER], work, ROOT)
+    figures["train"]["ray_train"] = measure([sys.executable, "-c", _RAY_TRAIN], work, ROOT)
+    figures["up"]["dagster_dev"] = measure_dagster(work)
     if data_juicer:
         (work / "paths.txt").write_text("\n".join(map(str, sorted((work / "photos").glob("*.jpg")))))
         peer = [data_juicer, str(ROOT / "bench/peers/curation.py"), "data_juicer", "paths.txt"]

@@ -19,7 +19,6 @@ import json
 import re
 import shlex
 import shutil
-import socket
 import sys
 import time
 import urllib.request
@@ -30,7 +29,7 @@ from urllib.parse import urlsplit
 
 from bench.curation.updates import cut_tiles, save_tile
 from bench.harness import kept, write_result
-from bench.orchestration.everyday import ROOT, measure, nextscale
+from bench.orchestration.everyday import ROOT, find_free_port, measure, nextscale
 from bench.orchestration.startup import _answers
 
 SIZES = {"small": 500, "large": 50_000}
@@ -120,8 +119,7 @@ def time_interfaces(work: Path, checkout: Path) -> dict[str, Seconds]:
 
 def time_pages(folder: Path, checkout: Path) -> Seconds:
     """Serve the home in `folder`, and return the time of the first request for each kind of address."""
-    with socket.create_server(("127.0.0.1", 0)) as free:
-        port = free.getsockname()[1]
+    port = find_free_port()
     seconds: Seconds = {}
 
     def visit_when_ready() -> bool:
