@@ -2,7 +2,7 @@
 
     python -m bench.orchestration.interfaces PHOTOS WORK --before CHECKOUT
 
-PHOTOS is a folder of at least 3,000 JPEG photos, such as TensorFlow's `flower_photos`. Each home has
+PHOTOS is a folder of at least 1,000 JPEG photos, such as TensorFlow's `flower_photos`. Each home has
 captioned tiles of 40 pixels, their packs, and two trainings of four steps. WORK keeps the homes and each
 finished part. Each checkout gets its own copy of a home, in which everything runs once.
 
@@ -32,7 +32,7 @@ from bench.harness import kept, write_result
 from bench.orchestration.everyday import ROOT, find_free_port, measure, nextscale
 from bench.orchestration.startup import _answers
 
-SIZES = {"small": 500, "large": 50_000}
+SIZES = {"small": 500, "large": 16_384}
 SIDE = 40
 
 COMMANDS = (
@@ -90,16 +90,15 @@ _SETTINGS = "replay.share=0", "stages.finetune.steps=4", "stages.finetune.worker
 Seconds = dict[str, float]
 
 
-def build_home(photos: Path, work: Path, count: int) -> Seconds:
+def build_home(photos: Path, work: Path, count: int) -> None:
     """Write `count` tiles, and build their home with the trainings `first` and `second`."""
     for number, tile in enumerate(islice(cut_tiles(photos, SIDE), count)):
         save_tile(tile, work / f"images/{number // 1000:03}/{number:06}.jpg")
     (work / "corrections.csv").write_text("source,caption\n000/000003.jpg,a corrected caption\n")
     settings = (f"--set={one}" for one in ("sources.t2i.uri=images", *_SETTINGS))
     run = partial(nextscale, "run", "--select=+training/finetune")
-    cost = measure(run("--recipe=finetune", "--name=first", *settings), work, ROOT)
+    measure(run("--recipe=finetune", "--name=first", *settings), work, ROOT)
     measure(run("--experiment", "--name=second", "--set=stages.finetune.learning_rate=1e-4"), work, ROOT)
-    return cost
 
 
 def time_interfaces(work: Path, checkout: Path) -> dict[str, Seconds]:
@@ -150,10 +149,11 @@ def follow_links(site: str) -> Seconds:
 
 def main(photos: Path, work: Path, before: Path) -> None:
     """Measure the parts that WORK lacks, and record all of them."""
-    figures = {}
+    figures: dict[str, dict[str, object]] = {}
     for size, count in SIZES.items():
         folder = work.resolve() / size
-        figures[size] = {"build": kept(folder, "build", partial(build_home, photos, folder, count))}
+        kept(folder, "build", partial(build_home, photos, folder, count))
+        figures[size] = {}
         for name, checkout in {"before": before.resolve(), "after": ROOT}.items():
             figures[size][name] = kept(folder, name, partial(time_interfaces, folder, checkout))
     write_result("interfaces", figures, ["dagster", "pyarrow", "torch"])
