@@ -196,7 +196,7 @@ def pack_files(files: Iterable[tuple[str, bytes]]) -> bytes:
     Raises:
         ValueError: a name or a size does not fit into one header block, on which `lay_out` relies.
     """
-    parts = []
+    parts: list[bytes] = []
     for name, data in files:
         if len(name) > tarfile.LENGTH_NAME or len(data) >= 8**11:
             raise ValueError(f"{name!r} does not fit into a tar header")
