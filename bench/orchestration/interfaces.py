@@ -1,10 +1,11 @@
 """Time the commands, pages and Python calls that `everyday.py` leaves out, on a small and on a large home.
 
-    python -m bench.orchestration.interfaces PHOTOS WORK --before CHECKOUT
+    python -m bench.orchestration.interfaces PHOTOS WORK
 
 PHOTOS is a folder of at least 1,000 JPEG photos, such as TensorFlow's `flower_photos`. Each home has
 captioned tiles of 40 pixels, their packs, and two trainings of four steps. WORK keeps the homes and each
-finished part. Each checkout gets its own copy of a home, in which everything runs once.
+finished part. Everything runs once, on a copy of the home. `evaluate` is left out, because it takes minutes
+in its judges' networks, whatever the size of the home.
 
 A command's time is the CPU time of its process tree. The Python calls run in one process, so only the first
 includes the imports. The pages are found by following links from the overview, and each kind of address is
@@ -51,12 +52,11 @@ COMMANDS = (
     "trace packs/finetune#3",
     "trace training/finetune",
     "generate tulips -o out/tulips.png",
-    "evaluate",
     "export -o out/model",
     "export-dataset -o out/imagefolder",
     "export-dataset -o out/webdataset --format=webdataset",
     "export-dataset -o out/parquet --format=parquet",
-    "clean",
+    "clean --dry-run",
     "continue --steps=4",
     "correct ../corrections.csv --apply",
     "forget 000/000009.jpg --dry-run",
@@ -101,22 +101,22 @@ def build_home(photos: Path, work: Path, count: int) -> None:
     measure(run("--experiment", "--name=second", "--set=stages.finetune.learning_rate=1e-4"), work, ROOT)
 
 
-def time_interfaces(work: Path, checkout: Path) -> dict[str, Seconds]:
-    """Copy the home in `work`, and time the pages, Python calls and commands of a checkout on the copy."""
+def time_interfaces(work: Path) -> dict[str, Seconds]:
+    """Copy the home in `work`, and time the pages, Python calls and commands on the copy."""
     shutil.rmtree(folder := work / "copy", ignore_errors=True)
     shutil.copytree(work / "home", folder / "home")
     (folder / "out").mkdir()
-    found = {"pages": time_pages(folder, checkout), "commands": {}}
-    measure([sys.executable, "-c", _TIME_CALLS, *CALLS], folder, checkout)
+    found = {"pages": time_pages(folder), "commands": {}}
+    measure([sys.executable, "-c", _TIME_CALLS, *CALLS], folder, ROOT)
     found["python"] = json.loads((folder / "calls.json").read_bytes())
     for line in COMMANDS:
         command = nextscale(*(word.format(images=work / "images") for word in shlex.split(line)))
-        found["commands"][line] = measure(command, folder, checkout)["cpu_seconds"]
+        found["commands"][line] = measure(command, folder, ROOT)["cpu_seconds"]
         print(line, found["commands"][line], flush=True)
     return found
 
 
-def time_pages(folder: Path, checkout: Path) -> Seconds:
+def time_pages(folder: Path) -> Seconds:
     """Serve the home in `folder`, and return the time of the first request for each kind of address."""
     port = find_free_port()
     seconds: Seconds = {}
@@ -126,7 +126,7 @@ def time_pages(folder: Path, checkout: Path) -> Seconds:
             seconds.update(follow_links(f"http://127.0.0.1:{port}"))
         return bool(seconds)
 
-    measure(nextscale("up", f"--port={port}"), folder, checkout, until=visit_when_ready)
+    measure(nextscale("up", f"--port={port}"), folder, ROOT, until=visit_when_ready)
     return seconds
 
 
@@ -147,15 +147,13 @@ def follow_links(site: str) -> Seconds:
     return seconds
 
 
-def main(photos: Path, work: Path, before: Path) -> None:
+def main(photos: Path, work: Path) -> None:
     """Measure the parts that WORK lacks, and record all of them."""
     figures: dict[str, dict[str, object]] = {}
     for size, count in SIZES.items():
         folder = work.resolve() / size
         kept(folder, "build", partial(build_home, photos, folder, count))
-        figures[size] = {}
-        for name, checkout in {"before": before.resolve(), "after": ROOT}.items():
-            figures[size][name] = kept(folder, name, partial(time_interfaces, folder, checkout))
+        figures[size] = kept(folder, "seconds", partial(time_interfaces, folder))
     write_result("interfaces", figures, ["dagster", "pyarrow", "torch"])
 
 
@@ -163,5 +161,4 @@ if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("photos", type=Path)
     parser.add_argument("work", type=Path)
-    parser.add_argument("--before", type=Path, required=True)
     main(**vars(parser.parse_args()))
