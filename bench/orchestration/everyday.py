@@ -1,7 +1,7 @@
-"""Measure the fixed costs of everyday commands, beside an earlier checkout and a floor or a peer.
+"""Measure the fixed costs of everyday commands, beside a floor, a peer or an earlier checkout.
 
     git worktree add --detach /tmp/before f9bdae27
-    python -m bench.orchestration.everyday PHOTOS WORK --before /tmp/before [--data-juicer PYTHON]
+    python -m bench.orchestration.everyday PHOTOS WORK [--before /tmp/before] [--data-juicer PYTHON]
 
 PHOTOS is a folder of at least 1,000 JPEG photos, such as TensorFlow's `flower_photos`. WORK keeps the inputs
 and each finished row. Each command runs once with each checkout, in a new process, and with compiled modules.
@@ -204,11 +204,11 @@ def await_idle(url: str) -> Callable[[], bool]:
     return is_idle
 
 
-def main(photos: Path, work: Path, before: Path, data_juicer: str | None) -> None:
+def main(photos: Path, work: Path, before: Path | None, data_juicer: str | None) -> None:
     """Measure the rows that WORK lacks, and record all of them."""
     work = work.resolve()
     kept(work / "rows", "inputs", partial(write_inputs, photos, work))
-    checkouts = {"before": before.resolve(), "after": ROOT}
+    checkouts = ({"before": before.resolve()} if before else {}) | {"after": ROOT}
     for checkout in checkouts.values():
         subprocess.run([sys.executable, "-m", "compileall", "-q", "-x", "tests|/\\.", checkout], check=True)
     figures: dict[str, Any] = {}
@@ -233,6 +233,6 @@ if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     parser.add_argument("photos", type=Path)
     parser.add_argument("work", type=Path)
-    parser.add_argument("--before", type=Path, required=True)
+    parser.add_argument("--before", type=Path)
     parser.add_argument("--data-juicer", help="a Python with data_juicer installed")
     main(**vars(parser.parse_args()))
