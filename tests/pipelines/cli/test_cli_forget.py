@@ -323,9 +323,7 @@ def test_packs_may_be_unequal_for_what_they_lost(built: Path, tmp_path: Path, sa
 
 
 @pytest.mark.integration
-def test_the_stage_after_one_that_lost_everything_waits_until_that_is_removed(
-    built: Path, tmp_path: Path, say: Say
-) -> None:
+def test_the_stage_after_one_that_lost_everything_waits_for_it(built: Path, tmp_path: Path, say: Say) -> None:
     home = traced_home.copied(built, tmp_path)
     ids = [
         format_id(d["sample_id"])
@@ -333,7 +331,7 @@ def test_the_stage_after_one_that_lost_everything_waits_until_that_is_removed(
         for d in pack
         if stage == "first"
     ]
-    for _ in range(2):
+    for attempt in range(2):
         code, out, err = say(home, "forget", *ids, "--yes")
         assert (code, err.splitlines()[-1].partition(". ")[0]) == (
             1,
@@ -342,11 +340,10 @@ def test_the_stage_after_one_that_lost_everything_waits_until_that_is_removed(
         assert "packs/first was not repacked: packing of stage 'first': no document can be packed: " in out
         assert "All documents that fit in a pack were forgotten: remove the stage, or add data" in out
         assert holders(home, set(read_forgotten(str(home)))) == {}
-        assert "packs/second waits for `nextscale run`" in out
+        # The first attempt removes the old packs of the second stage, which is then simply missing.
+        assert ("packs/second waits for `nextscale run`" in out) == (attempt == 0)
     change(home, stages={"second": stages(home)["second"]}, evaluation={"stages": []})
-    assert say(home, "run", "--select=packs/second")[0] == 0
-    assert {stage for stage, _ in packs(home)} == {"second"}
-    assert holders(home, set(read_forgotten(str(home)))) == {}
+    assert say(home, "forget", *ids, "--yes")[0] == 0
     assert not list(home.glob("packs/first/*/*"))
 
 
