@@ -102,7 +102,7 @@ class Measures[R: AnyRecord]:
     find_earlier: Callable[[R, int], list[Row] | None] = lambda _record, _key: None
     """A function that returns a record's rows in an earlier output, given its `hash_record`, or else None."""
     split_shards: Callable[[list[Shard]], list[Shard]] = lambda shards: shards
-    """A function that splits a drop's listed shards into those that this stage and later stages work on."""
+    """A function that splits a drop's listed shards into the shards that this and later stages work on."""
 
     @property
     def full_schema(self) -> pa.Schema:

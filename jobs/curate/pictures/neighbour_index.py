@@ -137,7 +137,7 @@ class NeighbourIndex:
 
 @dataclass(frozen=True)
 class _Cells:
-    """The centres of the cells, and those of the regions. A small index has one region."""
+    """The centres of the cells, and the centres of the regions. A small index has one region."""
 
     centres_CD: Singles
     regions_RD: Singles

@@ -25,7 +25,7 @@ SETTLING_SECONDS = 2
 """The age that every file needs. Some disks round times to this, so a second write could go unnoticed."""
 
 Outcome = Literal["listed", "unchanged"]
-"""What was found for a state: discovery has written its listing, or its files equal those of the listing."""
+"""The recorded result: discovery has listed the files, or a comparison found them equal to the listing."""
 
 
 class SourceState:
