@@ -101,8 +101,8 @@ class Measures[R: AnyRecord]:
     """A function that adds the measures which are faster to compute for many rows at once."""
     find_earlier: Callable[[R, int], list[Row] | None] = lambda _record, _key: None
     """A function that returns a record's rows in an earlier output, given its `hash_record`, or else None."""
-    split_shards: Callable[[list[Shard]], list[Shard]] = lambda shards: shards
-    """A function that splits a drop's listed shards into the shards that this and later stages work on."""
+    split_shards: Callable[[list[Shard], str | None], list[Shard]] = lambda shards, _cache: shards
+    """A function that splits a drop's listed shards for this and later stages, given the home's cache."""
 
     @property
     def full_schema(self) -> pa.Schema:
@@ -130,7 +130,7 @@ def measure(
         spec = spec.model_copy(update={"cache": None, "earlier": ()})
     output = Output(spec.output)
     ((folder,),) = spec.inputs.values()
-    shards = measures.split_shards(read_shards(folder))
+    shards = measures.split_shards(read_shards(folder), spec.cache)
     takedowns = storage.sha256(spec.forgotten) if spec.forgotten and spec.cache else ""
     images = ForgottenImages(read_signatures(spec.forgotten)) if spec.forgotten else None
     measured = earlier_row_ranges(spec.earlier, is_cheap=measures.record is Record)

@@ -187,7 +187,9 @@ def measures(settings: ScoreSettings, earlier: Sequence[str] = ()) -> Measures[R
         SCORES_SCHEMA,
         HIDDEN,
         optional=(UNPADDED_BOX,),
-        split_shards=lambda shards: split_large_files(settings.source, shards, settings.max_bytes),
+        split_shards=lambda shards, cache: split_large_files(
+            settings.source, shards, settings.max_bytes, cache
+        ),
     )
 
 

@@ -77,7 +77,9 @@ def measures(settings: TextScoreSettings) -> Measures[TextRecord]:
         lambda record, shard: _describe_record(record, shard.name, shard.part),
         SCORES_SCHEMA,
         complete=_add_measures,
-        split_shards=lambda shards: split_large_files(settings.source, shards, settings.max_bytes),
+        split_shards=lambda shards, cache: split_large_files(
+            settings.source, shards, settings.max_bytes, cache
+        ),
         optional=_DIALOGUE_FIELDS,
     )
 

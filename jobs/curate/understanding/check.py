@@ -57,7 +57,9 @@ def run(spec: JobSpec[CheckDialoguesSettings], report: Reporter) -> Manifest:
         lambda record, shard: _row(record, shard, settings.max_pixels, settings.check_texts),
         SCHEMA,
         hidden=(PIXEL_HASH.name, EMBEDDED_IMAGES.name),
-        split_shards=lambda shards: split_large_files(settings.source, shards, settings.max_bytes),
+        split_shards=lambda shards, cache: split_large_files(
+            settings.source, shards, settings.max_bytes, cache
+        ),
         optional=(PIXEL_HASH, EMBEDDED_IMAGES, *(FIELDS if settings.check_texts else ())),
     )
     catalogue, files = measure(spec, report, measures, "dialogues")

@@ -13,17 +13,24 @@ from __future__ import annotations
 
 import json
 import re
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from itertools import batched, pairwise
 from typing import NamedTuple
 
 import pyarrow.parquet as pq
+from pydantic import BaseModel, ValidationError
 
+from nextscale import __version__
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.files.storage import FileInfo
+from nextscale.infra.outputs.manifest import digest
+from nextscale.jobs.common.fingerprints.places import as_compared
 from nextscale.jobs.ingest.sources.files import UNREADABLE, codec_of, why_damaged
+from nextscale.jobs.ingest.sources.listings.bundles import Bundles
 from nextscale.jobs.ingest.sources.listings.changed_files import is_missing_file
 from nextscale.jobs.ingest.sources.listings.entries import add_facts
 from nextscale.jobs.ingest.sources.places import root_of_part
@@ -77,14 +84,37 @@ class _Range(NamedTuple):
     rows: int
 
 
-def split_large_files(source: Source, shards: Sequence[Shard], max_bytes: int) -> list[Shard]:
+class _Layout(BaseModel, defer_build=True):
+    """The places at which a file can be split. A missing or damaged file has none."""
+
+    streams: list[tuple[int, int]] = []
+    """The rows and bytes of each stream of a Parquet or Arrow file."""
+    pieces: list[_Range] = []
+    """The pieces of the usual size in a file of JSON or CSV."""
+    is_stream: bool = False
+    """Whether that file is a stream."""
+
+    def split(self, stream_pieces: int, has_images: bool) -> list[_Range]:
+        """Return the file's pieces, of which no stream has more than `stream_pieces`."""
+        if self.streams:
+            return _join_ranges(_divide_streams(self.streams, stream_pieces), has_images)
+        step = 1 + max(0, len(self.pieces) - 1) // stream_pieces if self.is_stream else 1
+        groups = batched(self.pieces, step, strict=False)
+        return [some[0]._replace(rows=sum(piece.rows for piece in some)) for some in groups]
+
+
+def split_large_files(
+    source: Source, shards: Sequence[Shard], max_bytes: int, cache: str | None = None
+) -> list[Shard]:
     """Return a drop's listed shards, with each large file replaced by its pieces.
 
     The pieces do not depend on the machine. `max_bytes` must be the limit with which the records are read,
-    because an overlong line is always a row.
+    because an overlong line is always a row. The home's folder `cache` remembers the pieces of each file, so
+    that an update opens no unchanged file.
     """
     stream_pieces = max(1, MAX_STREAM_PIECES // max(1, len(shards)))
-    return [piece for shard in shards for piece in _split_file(source, shard, max_bytes, stream_pieces)]
+    split = partial(_split_file, source, max_bytes=max_bytes, stream_pieces=stream_pieces, cache=cache)
+    return [piece for shard in shards for piece in split(shard)]
 
 
 def get_listed_name(name: str) -> str:
@@ -92,7 +122,9 @@ def get_listed_name(name: str) -> str:
     return _PIECE.sub("", name)
 
 
-def _split_file(source: Source, shard: Shard, max_bytes: int, stream_pieces: int) -> list[Shard]:
+def _split_file(
+    source: Source, shard: Shard, max_bytes: int, stream_pieces: int, cache: str | None
+) -> list[Shard]:
     """Return the pieces of a listed shard, or the shard itself if it is small or cannot be split."""
     one, root = part_of(source, shard.part), root_of_part(source, shard.part)
     if not (root and isinstance(one, _TEXT_KINDS + _IMAGE_KINDS)):
@@ -103,16 +135,11 @@ def _split_file(source: Source, shard: Shard, max_bytes: int, stream_pieces: int
     if is_small or is_llava_json or has_changed_files(source, shard):
         return [shard]
     located = replace(file, uri=root.place(file.uri))
-    try:
-        if is_columnar(file.uri):
-            pieces = _join_ranges(_iter_columnar_ranges(located, stream_pieces), has_images)
-        else:
-            pieces = _split_text_file(one, located.uri, max_bytes, stream_pieces)
-    except (*UNREADABLE, UserError) as error:
-        # The reader reports a missing or damaged file. Other errors must not decide how a file is split.
-        if not is_missing_file(error):
-            why_damaged(error, "")
-        return [shard]
+    splits_streams = stream_pieces > 1
+    salt = digest([__version__, as_compared(one), max_bytes, splits_streams, PIECE_BYTES, PIECE_IMAGES])
+    read = partial(_read_layout, one, located, max_bytes, splits_streams)
+    layout = _recall_layout(cache, Bundles(source, shard, salt), read) if cache else read()
+    pieces = layout.split(stream_pieces, has_images)
     if len(pieces) < 2 or (has_images and sum(piece.rows for piece in pieces) <= MIN_PIECES * PIECE_IMAGES):
         return [shard]
     return [
@@ -125,6 +152,32 @@ def _split_file(source: Source, shard: Shard, max_bytes: int, stream_pieces: int
         )
         for number, piece in enumerate(pieces)
     ]
+
+
+def _recall_layout(cache: str, bundles: Bundles, read: Callable[[], _Layout]) -> _Layout:
+    """Return the layout that was read from the same file before, or else read and store it."""
+    if len(bundles.keys) != 1 or bundles.keys[0] is None:
+        return read()
+    uri = storage.join(cache, "pieces-1", f"{bundles.keys[0]:016x}.json")
+    with suppress(ValidationError):  # The cached file is missing or damaged.
+        return _Layout.model_validate_json(storage.find_bytes(uri) or b"")
+    layout = read()
+    if not bundles.find_changed([0]):
+        storage.publish_bytes(uri, layout.model_dump_json().encode())
+    return layout
+
+
+def _read_layout(source: OneSource, file: FileInfo, max_bytes: int, splits_streams: bool) -> _Layout:
+    """Read the footer of a Parquet file, or number the rows of another file."""
+    try:
+        if is_columnar(file.uri):
+            return _Layout(streams=_list_streams(file, splits_streams))
+        return _number_text_rows(source, file.uri, max_bytes, splits_streams)
+    except (*UNREADABLE, UserError) as error:
+        # The reader reports a missing or damaged file. Other errors must not decide how a file is split.
+        if not is_missing_file(error):
+            why_damaged(error, "")
+        return _Layout()
 
 
 def _join_ranges(ranges: Iterable[tuple[int, int, int]], has_images: bool) -> list[_Range]:
@@ -141,18 +194,21 @@ def _join_ranges(ranges: Iterable[tuple[int, int, int]], has_images: bool) -> li
     return [_Range(*first, count) for first, count in zip(firsts, counts, strict=True)]
 
 
-def _iter_columnar_ranges(file: FileInfo, stream_pieces: int) -> Iterator[_Range]:
-    """Yield equal parts of each stream of a Parquet or Arrow file. Their offsets are estimates."""
+def _list_streams(file: FileInfo, splits_streams: bool) -> list[tuple[int, int]]:
+    """Return the rows and bytes of each stream of a Parquet or Arrow file."""
     if is_arrow(file.uri):
-        streams = [(count_rows(file), file.bytes)] if stream_pieces > 1 else []
+        streams = [(count_rows(file), file.bytes)] if splits_streams else []
     else:
         with storage.open_input(file.uri) as stream:
             footer = pq.ParquetFile(stream).metadata
         groups = map(footer.row_group, range(footer.num_row_groups))
         streams = [(group.num_rows, group.total_byte_size) for group in groups]
     # A damaged footer may declare any number of rows, and a piece would report each of them as lost.
-    if sum(abs(rows) for rows, _ in streams) > file.bytes:
-        return
+    return [] if sum(abs(rows) for rows, _ in streams) > file.bytes else streams
+
+
+def _divide_streams(streams: Sequence[tuple[int, int]], stream_pieces: int) -> Iterator[_Range]:
+    """Yield equal parts of each stream. Their offsets are estimates."""
     start = offset = 0
     for rows, size in streams:
         for first, end in pairwise(rows * part // stream_pieces for part in range(stream_pieces + 1)):
@@ -161,17 +217,15 @@ def _iter_columnar_ranges(file: FileInfo, stream_pieces: int) -> Iterator[_Range
         start, offset = start + rows, offset + size
 
 
-def _split_text_file(source: OneSource, uri: str, max_bytes: int, stream_pieces: int) -> list[_Range]:
-    """Read a file of JSON or CSV once to number its rows, and return its pieces, if it can be split."""
+def _number_text_rows(source: OneSource, uri: str, max_bytes: int, splits_streams: bool) -> _Layout:
+    """Read a file of JSON or CSV once to number its rows, if it can be split."""
     with storage.open_input(uri) as stream:
         is_slow = is_workbook(uri) or codec_of(stream) in ("bz2", "xz")
     is_stream = not is_seekable(uri)
-    if is_slow or (is_stream and stream_pieces == 1):
-        return []
+    if is_slow or (is_stream and not splits_streams):
+        return _Layout()
     pieces = _join_ranges(_iter_text_rows(source, uri, max_bytes), isinstance(source, _IMAGE_KINDS))
-    step = 1 + max(0, len(pieces) - 1) // stream_pieces if is_stream else 1
-    groups = batched(pieces, step, strict=False)
-    return [some[0]._replace(rows=sum(piece.rows for piece in some)) for some in groups]
+    return _Layout(pieces=pieces, is_stream=is_stream)
 
 
 def _iter_text_rows(source: OneSource, uri: str, max_bytes: int) -> Iterator[tuple[int, int, int]]:

@@ -247,11 +247,7 @@ def test_an_archive_is_not_read_when_its_number_shifts(home, ending):
     home.put(archive(1))
     home.measure(t2i, source)
     home.put(archive(0))
-    home.measure(t2i, source)
-    # Every Parquet file is opened for its footer, which says whether to split it. Only the new one is read.
-    assert home.opened[f"1.{ending}"] < home.opened[f"0.{ending}"]
-    assert "1.tar" not in home.opened
-    home.update(t2i, source)
+    assert home.update(t2i, source) == {f"0.{ending}"}
 
 
 @both_stores

@@ -8,6 +8,7 @@ import gzip
 import io
 import json
 import lzma
+import os
 import random
 from collections.abc import Callable
 from compression import zstd
@@ -19,6 +20,7 @@ import pytest
 from support import iter_documents
 from text_curation import Curation
 
+from nextscale.infra.files import storage
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.ingest.sources import large_files
 from nextscale.jobs.ingest.sources.discover import list_shards
@@ -122,6 +124,32 @@ def test_the_more_files_a_drop_has_the_less_often_is_one_decoded(
     (shard,) = list_shards("text", source := write_source(tmp_path, name))
     counts = [len(large_files.split_large_files(source, [shard] * n, MAX_BYTES)) // n for n in (1, 2, 4, 5)]
     assert counts == [8, 4, 2, 1]
+
+
+@pytest.mark.parametrize("name", ["lines.jsonl", "packed.jsonl.gz", "one-group.parquet"])
+def test_the_pieces_of_an_unchanged_file_are_found_without_opening_it(name, tmp_path, monkeypatch):
+    monkeypatch.setattr(large_files, "PIECE_BYTES", 1500)
+    (shard,) = list_shards("text", source := write_source(tmp_path, name))
+    opened, open_input = [], storage.open_input
+    monkeypatch.setattr(storage, "open_input", lambda uri: opened.append(uri) or open_input(uri))
+
+    def split():
+        opened.clear()
+        return large_files.split_large_files(source, [shard], MAX_BYTES, str(tmp_path / "cache")), bool(
+            opened
+        )
+
+    pieces = large_files.split_large_files(source, [shard], MAX_BYTES)
+    assert len(pieces) > 3
+    assert [split(), split()] == [(pieces, True), (pieces, False)]
+    (cached,) = (tmp_path / "cache/pieces-1").iterdir()
+    cached.write_bytes(cached.read_bytes()[:-9])
+    assert split() == (pieces, True)
+    # The same size and modification time must not hide new content.
+    before = (file := tmp_path / "source" / name).stat()
+    file.write_bytes(file.read_bytes())
+    os.utime(file, ns=(before.st_atime_ns, before.st_mtime_ns))
+    assert split() == (pieces, True)
 
 
 def test_a_file_that_changed_after_its_listing_stays_whole(
