@@ -5,9 +5,10 @@
 This needs `pip install faiss-cpu`. PHOTOS has the JPEGs that `bench.data.neighbours_data` crops and embeds.
 WORK keeps the embeddings and each finished run. Each run has a process of its own.
 
-Both sides index all rows, and find 16 earlier neighbours by inner product. The search is timed on eight
-evenly spaced work units of 4,096 rows, and is scaled to all rows by arithmetic. Recall is judged on every
-16th row of those units, and on their planted copies whose original an exact search returns.
+Both sides index all rows, and find 16 earlier neighbours by inner product. Our search runs in full. The
+search of faiss is timed on eight evenly spaced units of 4,096 rows, and scaled to all rows by arithmetic.
+Recall is judged on every 16th row of those units, and on their planted copies whose original an exact search
+returns.
 
 faiss gets our number of cells, k-means samples and iterations. As in our index, one lookup of a row's cells
 serves both adding and searching. An `IDSelectorRange` ends each list at the end of the query's unit. faiss
@@ -82,22 +83,17 @@ def search_exactly(work: Path, rows: int) -> dict[str, int]:
 
 
 def run_ours(work: Path, rows: int) -> dict[str, Any]:
-    """Build our index, and run `find_earlier` on the sampled work units."""
-    sample = Sample(work, rows)
-
-    class SampledSteps(ArraySteps):
-        def compute(self, function: Any, take: Any, rows: int, noun: str, cost: int = 1) -> Array:
-            if noun == "images indexed":
-                return super().compute(function, take, rows, noun, cost)
-            return np.concatenate([function(take(slice(one[0], one[-1] + 1))) for one in sample.units])
-
-    start = process_time()
-    index = NeighbourIndex(sample.vectors_ND, Metric(), SampledSteps())
+    """Build our index, and search all rows. Its work units are ordered by region, so none is a sample."""
+    sample, start = Sample(work, rows), process_time()
+    index = NeighbourIndex(sample.vectors_ND, Metric(), ArraySteps())
     built = process_time()
-    found_MK = index.find_earlier().rows_MK
-    figures = sample.describe_time(built - start, process_time() - built)
-    is_judged_M = np.isin(np.concatenate(sample.units), np.concatenate(sample.judged))
-    return figures | {"recall": sample.judge(found_MK[is_judged_M]), "peak_mib": peak_mib()}
+    found_NK = index.find_earlier().rows_MK
+    return {
+        "build_cpu_seconds": round(built - start, 2),
+        "total_cpu_seconds": round(process_time() - start, 2),
+        "recall": sample.judge(found_NK[np.concatenate(sample.judged)]),
+        "peak_mib": peak_mib(),
+    }
 
 
 def pad_for_faiss(vectors_MD: Array) -> Array:
@@ -107,11 +103,10 @@ def pad_for_faiss(vectors_MD: Array) -> Array:
     return padded_MD
 
 
-def find_faiss_cells(work: Path, rows: int, threads: int) -> dict[str, Any]:
+def find_faiss_cells(work: Path, rows: int) -> dict[str, Any]:
     """Run faiss's k-means and save each row's nearest cells, which all variants of the index share."""
     import faiss
 
-    faiss.omp_set_num_threads(threads)
     vectors_ND, start = Sample(work, rows).vectors_ND, process_time()
     sample_MD = pad_for_faiss(vectors_ND[::8])
     kmeans: Any = faiss.Kmeans(
@@ -122,25 +117,21 @@ def find_faiss_cells(work: Path, rows: int, threads: int) -> dict[str, Any]:
     for block in (slice(at, at + UNIT_ROWS) for at in range(0, rows, UNIT_ROWS)):
         cells_NP[block] = kmeans.index.search(pad_for_faiss(vectors_ND[block]), NPROBES[-1])[1]
     seconds = process_time() - start
-    np.savez(work / f"cells-{rows}-{threads}.npz", cells=cells_NP, centres=kmeans.centroids, seconds=seconds)
+    np.savez(work / f"cells-{rows}.npz", cells=cells_NP, centres=kmeans.centroids, seconds=seconds)
     return {"cpu_seconds": round(seconds, 2), "sha256": hashlib.sha256(cells_NP.data).hexdigest()}
 
 
-def run_faiss(work: Path, rows: int, threads: int, storage: str, goals: dict[str, float]) -> dict[str, Any]:
+def run_faiss(work: Path, rows: int, storage: str, goals: dict[str, float]) -> dict[str, Any]:
     """Fill an inverted file, and time the smallest `nprobe` that reaches each of our two recalls."""
     import faiss
 
-    faiss.omp_set_num_threads(threads)
-    sample, saved = Sample(work, rows), np.load(work / f"cells-{rows}-{threads}.npz")
+    sample, saved = Sample(work, rows), np.load(work / f"cells-{rows}.npz")
     cells_NP, (cells, width), pointer = saved["cells"], saved["centres"].shape, faiss.swig_ptr
     start, quantiser, metric = process_time(), faiss.IndexFlatIP(width), faiss.METRIC_INNER_PRODUCT
     quantiser.add(saved["centres"])
-    index: Any
-    if storage == "flat":
-        index = faiss.IndexIVFFlat(quantiser, width, cells, metric)
-    else:  # Half precision holds our integers exactly, in as many bytes as our index uses.
-        kind = getattr(faiss.ScalarQuantizer, f"QT_{storage}")
-        index = faiss.IndexIVFScalarQuantizer(quantiser, width, cells, kind, metric, False)
+    # Half precision holds our integers exactly, in as many bytes as our index uses.
+    kind = getattr(faiss.ScalarQuantizer, f"QT_{storage}")
+    index: Any = faiss.IndexIVFScalarQuantizer(quantiser, width, cells, kind, metric, False)
     index.train(pad_for_faiss(sample.vectors_ND[::64]))
     for block in (slice(at, at + UNIT_ROWS) for at in range(0, rows, UNIT_ROWS)):
         block_MD, cells_M = pad_for_faiss(sample.vectors_ND[block]), cells_NP[block, 0].astype(np.int64)
@@ -177,7 +168,7 @@ def run_faiss(work: Path, rows: int, threads: int, storage: str, goals: dict[str
 
 
 def measure(work: Path, rows: int) -> dict[str, Any]:
-    """Run both sides on the first rows. At the smallest size, repeat `IndexIVFFlat` with two threads."""
+    """Run both sides on the first rows."""
     figures: dict[str, Any] = {}
 
     def run(name: str, function: Callable[..., Any], *arguments: Any) -> None:
@@ -189,12 +180,9 @@ def measure(work: Path, rows: int) -> dict[str, Any]:
 
     run("queries", search_exactly)
     run("ours", run_ours)
-    run("faiss_cells", find_faiss_cells, 1)
-    for storage in ("flat", "fp16", "8bit"):
-        run(f"faiss_{storage}", run_faiss, 1, storage, figures["ours"]["recall"])
-    if rows == SIZES[0]:
-        run("faiss_cells_two_threads", find_faiss_cells, 2)
-        run("faiss_flat_two_threads", run_faiss, 2, "flat", figures["ours"]["recall"])
+    run("faiss_cells", find_faiss_cells)
+    for storage in ("fp16", "8bit"):
+        run(f"faiss_{storage}", run_faiss, storage, figures["ours"]["recall"])
     return figures
 
 

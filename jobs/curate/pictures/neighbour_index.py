@@ -222,17 +222,28 @@ def _search_cells(
     """
     queries_MD, probes_MP, ends_M = part[0].astype(np.float32), part[1], part[2]
     best_MK, end = np.full((len(queries_MD), count), _NO_NEIGHBOUR), ends_M.max()
-    for cell, positions in _group(probes_MP.ravel()):
-        if cell not in members:
-            continue
-        rows = members[cell][: np.searchsorted(members[cell], end)]
-        others_ND = vectors_ND[rows].astype(np.float32)
-        for block in _list_blocks(len(positions)):
-            some = positions[block] // probes_MP.shape[1]
-            keys_MN = _to_keys(metric.compare(queries_MD[some], others_ND), rows)
-            keys_MN[rows >= ends_M[some, None]] = _NO_NEIGHBOUR
-            best_MK[some] = np.partition(np.hstack([best_MK[some], keys_MN]), count - 1)[:, :count]
-    return np.sort(best_MK)
+    # A query's nearest cell has most of its neighbours, so few members of its other cells need a key.
+    for cells_MP in (probes_MP[:, :1], probes_MP[:, 1:]):
+        for cell, positions in _group(cells_MP.ravel()) if cells_MP.size else ():
+            if cell not in members:
+                continue
+            rows = members[cell][: np.searchsorted(members[cell], end)]
+            others_ND = vectors_ND[rows].astype(np.float32)
+            for block in _list_blocks(len(positions) if len(rows) else 0):
+                some = positions[block] // cells_MP.shape[1]
+                similarities_MN = metric.compare(queries_MD[some], others_ND)
+                _update_best(best_MK, some, similarities_MN, rows, ends_M[some])
+    return best_MK
+
+
+def _update_best(best_MK: Ints, some: Ints, similarities_MN: Singles, rows_N: Ints, ends_M: Ints) -> None:
+    """Merge the earlier members of a cell into the sorted keys of some queries' neighbours, in place."""
+    count = best_MK.shape[1]
+    improved = np.flatnonzero(similarities_MN.max(axis=1) >= -(best_MK[some, -1] >> 32))
+    keys_MN = _to_keys(similarities_MN[improved], rows_N)
+    keys_MN[rows_N >= ends_M[improved, None]] = _NO_NEIGHBOUR
+    keys_MN = np.partition(np.hstack([best_MK[some[improved]], keys_MN]), count - 1)
+    best_MK[some[improved]] = np.sort(keys_MN[:, :count])
 
 
 def _to_keys(similarities_MN: Singles, rows_N: Ints) -> Ints:
