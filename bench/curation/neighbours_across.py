@@ -69,8 +69,8 @@ def run_ours(vectors_ND: Array, queries_QD: Array, rows_Q: Array) -> dict[str, f
         return describe(built - start, process_time() - built, found)
 
 
-def run_faiss(vectors_ND: Array, queries_QD: Array, rows_Q: Array, cells: int, goal: float) -> list[Any]:
-    """Fill an inverted file with 8-bit storage, and raise `nprobe` until the recall reaches `goal`."""
+def run_faiss(vectors_ND: Array, queries_QD: Array, rows_Q: Array, cells: int, ours: Any) -> list[Any]:
+    """Fill an inverted file with 8-bit storage, and raise `nprobe` until it has our recall or our time."""
     import faiss
 
     width, pointer, start = vectors_ND.shape[1], faiss.swig_ptr, process_time()
@@ -90,7 +90,7 @@ def run_faiss(vectors_ND: Array, queries_QD: Array, rows_Q: Array, cells: int, g
         found = int((found_QK == rows_Q[:, None]).sum())
         sweep.append({"nprobe": index.nprobe} | describe(build, process_time() - start, found))
         print(cells, sweep[-1], flush=True)
-        if sweep[-1]["recall"] >= goal:
+        if any(sweep[-1][name] >= ours[name] for name in ("recall", "estimated_total_cpu_seconds")):
             break
     return sweep
 
@@ -102,7 +102,7 @@ def main() -> None:
     vectors_ND = np.concatenate([drop_data.draw_embeddings(one) for one in drop_data.list_shards(ROWS)])
     data = vectors_ND, *draw_copies(vectors_ND)
     print(ours := run_ours(*data), flush=True)
-    theirs = {f"faiss_{cells}_cells": run_faiss(*data, cells, ours["recall"]) for cells in CELLS}
+    theirs = {f"faiss_{cells}_cells": run_faiss(*data, cells, ours) for cells in CELLS}
     write_result("neighbours-across", {"ours": ours} | theirs, ["numpy", "faiss-cpu"])
 
 
