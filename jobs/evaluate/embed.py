@@ -8,8 +8,9 @@ Shapes: N images or prompts, D width of an embedding, H W pixels.
 
 from __future__ import annotations
 
+import hashlib
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import partial
 from typing import Any
@@ -26,13 +27,15 @@ from nextscale.infra.files import storage
 from nextscale.infra.files.full_disk import raise_if_disk_full
 from nextscale.infra.hardware.out_of_memory import OutOfMemoryError
 from nextscale.infra.outputs.catalogue import Counts
-from nextscale.infra.outputs.manifest import FileEntry, Output, Receipt
+from nextscale.infra.outputs.manifest import FileEntry, Output, Receipt, digest
 from nextscale.infra.reporter import Reporter
+from nextscale.jobs.common.fingerprints.places import content_of
 from nextscale.jobs.common.runtime.ahead import Load, ahead
 from nextscale.jobs.common.runtime.batch_runner import Runner, require_finite
+from nextscale.jobs.curate.pictures.embedding_cache import EmbeddingCache
 from nextscale.jobs.evaluate.image_sets import SEARCHED, Sets
 from nextscale.jobs.evaluate.judges import load_judge
-from nextscale.jobs.evaluate.metrics_table import OWN, SHUFFLED, TRAINING
+from nextscale.jobs.evaluate.metrics_table import OWN, REAL, RECONSTRUCTED, SHUFFLED, TRAINING
 from nextscale.jobs.evaluate.settings import FID, TEXT_ENCODER, MetricsSettings
 
 PIXELS = "pixels"
@@ -43,6 +46,9 @@ The tokenizer's reconstruction errors hardly change a thumbnail.
 
 PROMPTS = "prompts"
 """The set name under which the text embeddings of the prompts are stored, next to the image sets."""
+
+_OF_REAL_IMAGES = (REAL, SEARCHED, SHUFFLED, RECONSTRUCTED)
+"""The sets whose images do not depend on the evaluated transformer."""
 
 _THUMBNAIL = 16
 _UNIT = 32
@@ -84,10 +90,12 @@ def embed(
     output: Output,
     report: Reporter,
     runner: Runner,
+    cache: str | None = None,
 ) -> JudgeEmbeddings:
     """Embed the image sets and prompts with each judge, reusing the units that earlier runs finished.
 
-    A judge is loaded only if it has work left. A judge that cannot be loaded is listed in `failures`.
+    A judge is loaded only if it has work left. A judge that cannot be loaded is listed in `failures`. The
+    embeddings of real images are kept in the home's folder `cache`, for the evaluations of other models.
     """
     sources: dict[str, Sequence[Any]] = {**sets, PROMPTS: prompts}
     units = {judge: _units(judge, sets, len(prompts)) for judge in (PIXELS, *settings.judges)}
@@ -105,13 +113,21 @@ def embed(
             continue
         for unit in left:
             pending[unit].append(judge)
+    caches = {
+        judge: EmbeddingCache(cache, _identify_judge(judge, settings), runner)
+        for judge in judges
+        if cache and judges[judge] and judge != PIXELS
+    }
     total, done = sum(stop - start for _, start, stop in pending), 0
     # Each unit is decoded once for all judges, in the background while they embed the previous unit.
     loaded = ahead(pending, partial(_load_unit, sources), lambda _: Load(1, 0), 2, threads=1)
     for ((name, start, stop), waiting), some in zip(pending.items(), loaded, strict=True):
         for judge in waiting:
-            embeddings_ND = judges[judge].texts(some) if name == PROMPTS else judges[judge].images(some)
-            require_finite(embeddings_ND, judge)
+            compute = partial(
+                _embed_finite, judges[judge].texts if name == PROMPTS else judges[judge].images, judge
+            )
+            is_cached = name in _OF_REAL_IMAGES and judge in caches
+            embeddings_ND = _recall_embeddings(caches[judge], some, compute) if is_cached else compute(some)
             key = _name(judge, name, start, stop)
             receipts[key] = _publish(output, key, embeddings_ND, judges[judge].size)
         report.progress(done := done + len(some), total, "images and prompts judged")
@@ -125,6 +141,29 @@ def embed(
             found.sizes[judge] = receipt.metadata["size"]
         found.embeddings[judge] = {name: torch.cat(tensors) for name, tensors in parts.items()}
     return found
+
+
+def _identify_judge(judge: str, settings: MetricsSettings) -> str:
+    """Hash a judge's weights and the settings that change its embeddings. A hub name includes its commit."""
+    name, size = settings.judges[judge]
+    return digest([judge, name, content_of(name), size, settings.metrics.threads])
+
+
+def _embed_finite(embed_all: Callable[[list[Any]], Tensor], judge: str, items: list[Any]) -> Tensor:
+    require_finite(embeddings_ND := embed_all(items), judge)
+    return embeddings_ND
+
+
+def _recall_embeddings(
+    cache: EmbeddingCache, images: list[Image.Image], compute: Callable[[list[Any]], Tensor]
+) -> Tensor:
+    """Return the embeddings of a unit with the same pixels from the cache, or else compute and store them."""
+    rows = [{"source": str(one.size), "sha256": hashlib.sha256(one.tobytes()).hexdigest()} for one in images]
+    if (stored_ND := cache.read(rows)) is not None:
+        return torch.from_numpy(stored_ND)
+    embeddings_ND = compute(images)
+    cache.store(rows, embeddings_ND.numpy(), rows)
+    return embeddings_ND
 
 
 def _units(judge: str, sets: Sets, prompts: int) -> list[tuple[str, int, int]]:

@@ -76,7 +76,7 @@ def run(spec: JobSpec[MetricsSettings], report: Reporter) -> Manifest:
         sets, receipts = make_sets(spec, split, report)
         release_freed_memory()
         prompts = _distinct_prompts(sets)
-        judged = embed(sets, list(prompts.values()), settings, output, report, Runner.of(spec))
+        judged = embed(sets, list(prompts.values()), settings, output, report, Runner.of(spec), spec.cache)
         rows = _score_images(sets, list(prompts), judged.embeddings)
         scores = _score_sets(rows, judged.embeddings)
     schedule = square_schedule(settings)

@@ -165,6 +165,28 @@ def test_kills_and_a_judge_that_comes_later_give_the_same_bytes(home, tmp_path, 
 
 
 @pytest.mark.integration
+def test_a_later_evaluation_embeds_only_its_own_images_and_gives_the_same_bytes(
+    home, tmp_path, no_model, monkeypatch
+):
+    no_model(lambda schedule, reals: [one.load(schedule).rotate(90) for one in reals])
+    seen, images = [], EncoderJudge.images
+    monkeypatch.setattr(EncoderJudge, "images", lambda judge, some: seen.extend(some) or images(judge, some))
+
+    def count_embedded(name, **metrics):
+        seen.clear()
+        spec = make_spec(home, tmp_path / name, text_encoder=None, **metrics)
+        measure(spec.model_copy(update={"cache": str(tmp_path / "cache")}))
+        return len(seen)
+
+    first = count_embedded("first")
+    assert count_embedded("second") == 2 * LEAST < first
+    assert contents(tmp_path / "second") == contents(tmp_path / "first")
+    assert count_embedded("other-size", encoder_size=42) == first
+    for file in (tmp_path / "cache/embeddings").glob("*/*"):
+        file.write_bytes(file.read_bytes()[:-1])
+    assert count_embedded("damaged") == first
+
+
 def test_a_model_that_copies_is_flagged_and_a_collapsed_one_recalls_nothing(home, tmp_path, no_model):
     def blurred(schedule, reals):
         return [one.load(schedule).resize((24, 24)).resize((32, 32)) for one in reals]
