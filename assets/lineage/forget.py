@@ -168,8 +168,7 @@ def _add_duplicates(home: LineageOutputs, uri: str, ids: set[int]) -> set[int]:
     Duplicates are found by their signatures, and in curation's own deduplication results.
     """
     images = ForgottenImages(signatures_of(uri, ids))
-    rows = (row for table in (read_all_signatures(uri) if ids else ()) for row in table.to_pylist())
-    found = ids | {row["sample_id"] for row in rows if images.has(row)}
+    found = ids.union(*map(images.select_images, read_all_signatures(uri) if ids else ()))
     conditions: dict[str, Condition] = dict.fromkeys(_RELATED, Among(found))
     for place in (place for place in home.curated if place.folder not in home.stale):
         for row in catalogue_rows(place, conditions):

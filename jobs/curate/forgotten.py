@@ -20,6 +20,7 @@ from typing import Any
 
 import numpy as np
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.formats import require_format
@@ -127,6 +128,15 @@ class ForgottenImages:
         if self._spans and self.overlaps_clip(row):
             return True
         return bool(row.get("sha256") and row.get("luminance")) and self.has_copy(row)
+
+    def select_images(self, signatures: pa.Table) -> list[int]:
+        """Return the sample ids of the rows that `has` matches, in a table of single images' signatures."""
+        is_candidate_N = np.isin(signatures["sample_id"].to_numpy(), np.fromiter(self.ids, np.uint64))
+        is_candidate_N |= np.asarray(pc.is_in(signatures["sha256"], pa.array(self._checksums, pa.string())))
+        hashes_N = signatures["perceptual_hash"].fill_null(0).to_numpy()
+        for own in self._looks.hashes_N:
+            is_candidate_N |= np.bitwise_count(hashes_N ^ own) <= _MAX_DISTANCE
+        return [row["sample_id"] for row in signatures.filter(is_candidate_N).to_pylist() if self.has(row)]
 
     def has_copy(self, row: Mapping[str, Any]) -> bool:
         """Return whether the measures of an image or a video frame match a forgotten image's signature."""
