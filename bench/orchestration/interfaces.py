@@ -4,8 +4,8 @@
 
 PHOTOS is a folder of at least 1,000 JPEG photos, such as TensorFlow's `flower_photos`. Each home has
 captioned tiles of 40 pixels, their packs, and two trainings of four steps. WORK keeps the homes and each
-finished part. Everything runs once, on a copy of the home. `evaluate` is left out, because it takes minutes
-in its judges' networks, whatever the size of the home.
+finished part. Everything runs once, on a copy of the home. `continue` evaluates its model
+too, so it shows what a second evaluation on the same data costs.
 
 A command's time is the CPU time of its process tree. The Python calls run in one process, so only the first
 includes the imports. The pages are found by following links from the overview, and each kind of address is
@@ -52,6 +52,7 @@ COMMANDS = (
     "trace packs/finetune#3",
     "trace training/finetune",
     "generate tulips -o out/tulips.png",
+    "evaluate",
     "export -o out/model",
     "export-dataset -o out/imagefolder",
     "export-dataset -o out/webdataset --format=webdataset",
@@ -94,7 +95,7 @@ def build_home(photos: Path, work: Path, count: int) -> None:
     """Write `count` tiles, and build their home with the trainings `first` and `second`."""
     for number, tile in enumerate(islice(cut_tiles(photos, SIDE), count)):
         save_tile(tile, work / f"images/{number // 1000:03}/{number:06}.jpg")
-    (work / "corrections.csv").write_text("source,caption\n000/000003.jpg,a corrected caption\n")
+    (work / "corrections.csv").write_text("record,text\n000/000003.jpg,a corrected caption\n")
     settings = (f"--set={one}" for one in ("sources.t2i.uri=images", *_SETTINGS))
     run = partial(nextscale, "run", "--select=+training/finetune")
     measure(run("--recipe=finetune", "--name=first", *settings), work, ROOT)

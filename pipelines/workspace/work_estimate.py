@@ -40,7 +40,7 @@ def recipe_work(recipe: Recipe, rates: Rates, home: str = "", notes: list[str] |
     from nextscale.jobs.plan.estimate.work import Step, work_of
 
     pinned = apply_pins(home, recipe) if home else recipe
-    surveys = {family: survey_source(pinned, family) for family in recipe.sources.given()}
+    surveys = {family: survey_source(pinned, family, home) for family in recipe.sources.given()}
     sources = {family: one.records for family, one in surveys.items()}
     observed = _observe_assets(recipe, rates, home, sources, [] if notes is None else notes) if home else {}
     shares = recipe.share_images is not False

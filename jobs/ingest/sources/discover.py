@@ -249,8 +249,7 @@ def discover(
         owner, older = _owner(recipe, family), _OlderListing.find(recipe, home, family)
         state = read_source_state(recipe, home, family)
         if state.is_recorded("listed"):
-            summaries = inventory_of(recipe, home, family)[1]
-            _log_summaries(_ListedSource(summaries=summaries, uris=_list_uris(source, summaries)))
+            _log_stored_summaries(recipe, home, family)
             found[family] = _sort_drops(_read_fingerprints(home, family, source))
             continue
         corrected = older.fingerprints if older and older.can_stay else {}
@@ -395,6 +394,20 @@ def list_drops(recipe: Recipe, home: str, family: Family) -> dict[str, list[Shar
     owner = _owner(recipe, family)
     found = older.require_new() if older else _list(owner, source, home, _settings(recipe))
     return _drops(source, family, found.shards)
+
+
+def find_shards(recipe: Recipe, home: str | None, family: Family) -> list[Shard]:
+    """Return the shards of a family's source: the home's listing if no file has changed, or else a new one.
+
+    Raises:
+        UserError: the source has nothing to read.
+    """
+    folders = raw_outputs(recipe, home, family) if home else {}
+    if home and folders and read_source_state(recipe, home, family).is_recorded("listed"):
+        _log_stored_summaries(recipe, home, family)
+        stored = (shard for drop in _sort_drops(folders) for shard in read_shards(folders[drop]))
+        return [replace(shard, offsets_uri=None, home=None) for shard in stored]  # Readers write no cache.
+    return list_shards(family, recipe.sources.given()[family])
 
 
 def raw_output(recipe: Recipe, home: str, family: Family, drop: str) -> str:
@@ -566,6 +579,13 @@ def _log_summaries(found: _ListedSource) -> _ListedSource:
         if summary.warning:
             _log_once(logging.WARNING, f"{printable(uri)}: {summary.warning}")
     return found
+
+
+def _log_stored_summaries(recipe: Recipe, home: str, family: Family) -> None:
+    summaries = inventory_of(recipe, home, family)[1]
+    _log_summaries(
+        _ListedSource(summaries=summaries, uris=_list_uris(recipe.sources.given()[family], summaries))
+    )
 
 
 @lru_cache(maxsize=1 << 10)

@@ -28,7 +28,7 @@ from nextscale.jobs.ingest.sources import (
     list_images,
     read,
 )
-from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.discover import find_shards, list_shards
 from nextscale.jobs.ingest.sources.settings import FolderSource, Source, _plugins_of, fetch_of, part_of
 from nextscale.jobs.ingest.sources.shards import Shard
 from nextscale.jobs.plan.estimate.known_backbones import load_counting_tokenizer
@@ -57,13 +57,15 @@ class Survey(NamedTuple):
     shards: Sequence[Shard] = ()
 
 
-def survey(recipe: Recipe, family: Family) -> Records:
+def survey(recipe: Recipe, family: Family, home: str | None = None) -> Records:
     """Return only the size of a family's source; see `survey_source`."""
-    return survey_source(recipe, family).records
+    return survey_source(recipe, family, home).records
 
 
-def survey_source(recipe: Recipe, family: Family) -> Survey:
+def survey_source(recipe: Recipe, family: Family, home: str | None = None) -> Survey:
     """Estimate the record count and mean record size of a family's source, unless `expected` states them.
+
+    If `home` has a current listing of the source, the source is not listed again.
 
     Raises:
         UserError: the source is empty, cannot be reached, or is a plug-in whose size is not stated.
@@ -80,7 +82,7 @@ def survey_source(recipe: Recipe, family: Family) -> Survey:
             f"sources.{family}",
             fix,
         )
-    shards, text = list_shards(family, source), load_counting_tokenizer(recipe)
+    shards, text = find_shards(recipe, home, family), load_counting_tokenizer(recipe)
     found = merged(
         [_survey_part(family, source, list(own), text) for _, own in groupby(shards, attrgetter("part"))]
     )

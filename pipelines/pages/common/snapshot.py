@@ -256,7 +256,7 @@ class Snapshot:
         sizes = dict(recipe.expected)
         for family in recipe.sources.given():
             with suppress(UserError):
-                sizes[family] = survey(recipe, family)
+                sizes[family] = survey(recipe, family, self.project.home)
         return sizes
 
     @cached_property

@@ -14,6 +14,7 @@ from nextscale.jobs.ingest.sources.discover import discover, raw_outputs
 from nextscale.jobs.ingest.sources.listings import source_state
 from nextscale.jobs.ingest.sources.listings.changes import changes_of
 from nextscale.jobs.ingest.sources.shards import read_shards
+from nextscale.jobs.plan.estimate.sources import survey
 
 TABLE = "file_name,text\na.png,a kite\nb.png,a boat\n"
 
@@ -86,6 +87,14 @@ def test_new_times_alone_are_compared_once_and_still_listed(source):
     assert ([source.describe_changes() for _ in range(3)], source.parsed) == ([""] * 3, 2)
     source.discover()
     assert raw_outputs(source.recipe, source.home, "t2i") != before
+
+
+def test_an_estimate_reads_the_listing_only_while_it_is_current(source):
+    source.discover()
+    assert (survey(source.recipe, "t2i", source.home).count, source.parsed) == (2, 1)
+    assert survey(source.recipe, "t2i", source.home) == survey(source.recipe, "t2i")
+    (source.folder / "c.png").write_bytes(encode_image(3))
+    assert survey(source.recipe, "t2i", source.home).count == 3
 
 
 def test_files_that_have_just_been_written_are_always_listed(source, monkeypatch):
