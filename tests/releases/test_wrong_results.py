@@ -18,6 +18,7 @@ from nextscale.assets.graph import job_assets
 from nextscale.assets.job_asset import WrongResult
 from nextscale.assets.train import training
 from nextscale.infra.errors import UserError
+from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.jobs.common import recipe as recipe_module
 from nextscale.jobs.ingest.sources.selection import listed
 from nextscale.pipelines.workspace.home import resume
@@ -160,7 +161,17 @@ def test_a_wrong_curation_is_rebuilt_and_an_improved_one_is_not(open_project, mo
         t2i, "assets", lambda recipe: [correct(one) if one.tokens else one for one in before(recipe)]
     )
     assert old.status()["t2i/captioned"]["state"] == ("stale" if is_rebuilt else "outdated")
+    models = old.models("alignment")
     assert old.run("--select=+t2i/captioned") == ["t2i/captioned"] * is_rebuilt
+    outputs = [read_manifest(str(one)) for one in old.home.glob("curated/t2i/captioned/*/*")]
+    assert len(outputs) == 1 + is_rebuilt
+    assert len({tuple(one for one in output.files if one.path.endswith(".tar")) for output in outputs}) == 1
+    if len({output.hash for output in outputs}) == 1:
+        assert old.run() == []
+    else:  # The catalogue's footer names the version of pyarrow that wrote it.
+        with pytest.raises(UserError, match="training/alignment: would be trained again"):
+            old.run()
+    assert [one["folder"] for one in old.models("alignment")] == [one["folder"] for one in models]
 
 
 def test_documents_with_unblurred_small_faces_are_not_reused():

@@ -20,11 +20,13 @@ import yaml
 
 from nextscale.assets.home.forgotten import LIST, add_forgotten, read_forgotten
 from nextscale.assets.lineage.forget import plan_forgetting, to_forget
+from nextscale.assets.planner.plan import materialize_stale
 from nextscale.infra.errors import UserError
 from nextscale.infra.outputs.document import format_id
 from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.pipelines.cli.main import main
+from nextscale.pipelines.workspace.home import resume
 
 Say = Callable[..., tuple[int, str, str]]
 Forgot = tuple[Path, str, dict[str, Any]]
@@ -345,6 +347,10 @@ def test_the_stage_after_one_that_lost_everything_waits_for_it(built: Path, tmp_
     change(home, stages={"second": stages(home)["second"]}, evaluation={"stages": []})
     assert say(home, "forget", *ids, "--yes")[0] == 0
     assert not list(home.glob("packs/first/*/*"))
+    with (workspace := resume(str(home))).open_instance() as instance:
+        list(materialize_stale(workspace.project(), instance, "packs/second"))
+    assert {stage for stage, _ in packs(home)} == {"second"}
+    assert holders(home, set(read_forgotten(str(home)))) == {}
 
 
 def test_a_stage_whose_check_fails_leaves_no_old_packs(built: Path, tmp_path: Path, say: Say) -> None:
