@@ -8,6 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+import numpy as np
 import pyarrow as pa
 
 from nextscale.infra.reporter import Reporter
@@ -117,10 +118,10 @@ def by_worth(pictures: pa.Table, captions: Captions | None) -> list[int]:
     A usable caption counts most, then the number of pixels, then the number of bytes, because larger files
     were compressed less. Ties keep the table's order.
     """
-    sizes = (pictures[name].to_pylist() for name in ("width", "height", "bytes"))
-    rows = zip(with_usable_caption(pictures, captions), *sizes, strict=True)
-    worth = [(usable, width * height, size) for usable, width, height, size in rows]
-    return sorted(range(len(worth)), key=lambda row: worth[row], reverse=True)
+    widths, heights, sizes = (np.asarray(pictures[name], np.int64) for name in ("width", "height", "bytes"))
+    is_usable = np.array(with_usable_caption(pictures, captions), np.bool_)
+    order: list[int] = np.lexsort((-sizes, -widths * heights, ~is_usable)).tolist()
+    return order
 
 
 def with_usable_caption(pictures: pa.Table, captions: Captions | None) -> list[bool]:

@@ -25,6 +25,7 @@ import numpy as np
 import numpy.typing as npt
 
 from nextscale.jobs.curate.pictures.looks import Looks
+from nextscale.jobs.curate.repeated_keys import find_repeated
 
 BAND_BITS = 16
 BANDS = 4
@@ -85,9 +86,7 @@ def _select_paired(hashes_N: Hashes, max_distance: int) -> Ints:
     count, is_paired_N = max_distance + 2, np.zeros(len(hashes_N), np.bool_)
     blocks = [sum(1 << bit for bit in range(first, 64, count)) for first in range(count)]
     for one, other in combinations(blocks, 2):
-        keys_N = hashes_N & np.uint64(one | other)
-        _, groups_N, sizes = np.unique(keys_N, return_inverse=True, return_counts=True)
-        is_paired_N |= sizes[groups_N] > 1
+        is_paired_N[find_repeated(hashes_N & np.uint64(one | other))] = True
     return np.flatnonzero(is_paired_N)
 
 

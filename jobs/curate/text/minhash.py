@@ -3,7 +3,7 @@
 For the same hashes of the items, the signatures equal those of datasketch's scheme `affine32` with the seed
 1. That library handles one Python object at a time, and importing it loads SciPy.
 
-Shapes: N signatures, P permutations, B bands, I items of all sets.
+Shapes: N signatures, P permutations, B bands, R hashes of a band, I items of all sets.
 """
 
 from __future__ import annotations
@@ -13,6 +13,8 @@ from collections.abc import Callable, Sequence
 
 import numpy as np
 import numpy.typing as npt
+
+from nextscale.jobs.curate.repeated_keys import find_repeated
 
 PERMUTATIONS = 128
 """The number of hashes in a MinHash signature, which estimates similarities to within about 0.04."""
@@ -27,6 +29,7 @@ _BLOCK_VALUES = 1 << 17
 _RANDOM = np.random.RandomState(1)
 _FACTORS_P = 2 * _RANDOM.randint(0, 1 << 31, PERMUTATIONS, dtype=np.uint32) + 1
 _OFFSETS_P = _RANDOM.randint(0, 1 << 32, PERMUTATIONS, dtype=np.uint32)
+_BAND_FACTORS = _RANDOM.randint(0, 1 << 64, PERMUTATIONS, dtype=np.uint64) | np.uint64(1)
 
 
 def compute_minhashes(hashes_I: npt.NDArray[np.uint32], sizes_N: npt.NDArray[np.int64]) -> list[bytes]:
@@ -83,11 +86,14 @@ def _find_shared_buckets(signatures: Sequence[bytes], similarity: float) -> dict
     enough = (r for r in lengths if 1 - (1 - similarity**r) ** (PERMUTATIONS // r) >= _LSH_RECALL)
     length = max(enough, default=1)
     hashes_NP = np.frombuffer(b"".join(signatures), "<u4").reshape(-1, PERMUTATIONS)
-    keys_NB = hashes_NP[:, : PERMUTATIONS // length * length].view(f"V{4 * length}")
+    bands_NBR = hashes_NP[:, : PERMUTATIONS // length * length].reshape(
+        len(hashes_NP), PERMUTATIONS // length, length
+    )
+    # A bucket is a 64-bit hash of a band. A collision would only propose a pair, which is then compared.
+    keys_BN = np.einsum("nbr,r->bn", bands_NBR, _BAND_FACTORS[:length], dtype=np.uint64, order="C")
     shared = defaultdict[int, list[tuple[int, int]]](list)
-    for band, keys_N in enumerate(keys_NB.T):
-        _, buckets_N, sizes = np.unique(keys_N, return_inverse=True, return_counts=True)
-        rows = np.flatnonzero(sizes[buckets_N] > 1)
-        for row, bucket in zip(rows.tolist(), buckets_N[rows].tolist(), strict=True):
+    for band, keys_N in enumerate(keys_BN):
+        rows = find_repeated(keys_N)
+        for row, bucket in zip(rows.tolist(), keys_N[rows].tolist(), strict=True):
             shared[row].append((band, bucket))
     return shared
