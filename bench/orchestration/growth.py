@@ -1,11 +1,14 @@
 """Measure how the CPU time of each step up to the packs grows from 100,000 to a million records in one drop.
 
-    OMP_NUM_THREADS=1 python -m bench.orchestration.growth WORK [--records N ...] [--steps KEY ...]
+    OMP_NUM_THREADS=1 python -m bench.orchestration.growth WORK [--records N N] [--steps KEY ...]
 
-The real jobs and checks of the recipe `one-node` run in this process, on the data of `bench.data.drop_data`.
+The real jobs and checks of the recipe `one-node` run in one process, on the data of `bench.data.drop_data`.
 A step's time has three parts: its job, the work units of searches and of packing, and its checks. The units
 that decode images or run networks are replaced by stand-ins, whose time does not count. They handle one shard
 each, so their time is linear. The search for altered copies is off.
+
+The speed of a shared host varies by more than the margin of the goal. Both sizes therefore run at the same
+time, in two processes, and the smaller is repeated for as long as the larger takes.
 
 WORK keeps the outputs and each finished measurement, and needs 15 GB. A run with the default
 sizes writes the results file and the `large_drops` of `rates.json`, and fails if a step's time grows more
@@ -19,9 +22,13 @@ import pickle
 import shutil
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
+from concurrent.futures import ProcessPoolExecutor
 from contextlib import ExitStack
 from functools import partial
+from multiprocessing import Manager
 from pathlib import Path
+from statistics import fmean
+from threading import Event
 from time import process_time
 from typing import Any
 from unittest.mock import patch
@@ -144,9 +151,30 @@ def measure_step(home: Path, recipe: Recipe, key: str, records: int) -> dict[str
     }
 
 
-def _measure_warm(work: Path, recipe: Recipe, key: str, records: int) -> dict[str, Any]:
-    measure_step(work / str(_WARM_UP), recipe, key, _WARM_UP)  # This does the imports.
-    return measure_step(work / str(records), recipe, key, records)
+def _measure_warm(work: Path, key: str, records: int, until: Event | None = None) -> dict[str, Any]:
+    """Measure a step, and repeat it until an event is set. Return its mean CPU seconds."""
+    settings = _SETTINGS + _SELECTING * (key in ("t2i/selected", "t2i/typical"))
+    recipe = draft(str(work), "one-node", settings).recipe
+    measure_step(work / f"{_WARM_UP}-for-{records}", recipe, key, _WARM_UP)  # This does the imports.
+    runs = [measure_step(work / str(records), recipe, key, records)]
+    while until and not until.is_set():
+        runs.append(measure_step(work / str(records), recipe, key, records))
+    names = runs[0]["cpu_seconds"]
+    seconds = {name: round(fmean(one["cpu_seconds"][name] for one in runs), 2) for name in names}
+    return runs[0] | {"cpu_seconds": seconds, "runs": len(runs)}
+
+
+def measure_growth(work: Path, key: str, sizes: Sequence[int]) -> dict[str, Any]:
+    """Measure a step at the larger size once, and meanwhile at the smaller size again and again."""
+    with Manager() as manager, ProcessPoolExecutor(2) as pool:
+        small = pool.submit(_measure_warm, work, key, sizes[0], ended := manager.Event())
+        try:
+            large = pool.submit(_measure_warm, work, key, sizes[1]).result()
+        finally:
+            ended.set()
+        found = small.result(), large
+    first, last = (sum(one["cpu_seconds"].values()) for one in found)
+    return dict(zip(map(str, sizes), found, strict=True)) | {"growth": round(last / first, 1)}
 
 
 def write_rates(figures: dict[str, Any]) -> None:
@@ -165,20 +193,12 @@ def write_rates(figures: dict[str, Any]) -> None:
 
 
 def main(work: Path, records: Sequence[int], steps: Sequence[str]) -> None:
-    """Measure each step at each size that WORK lacks, and record all measurements."""
+    """Measure each step that WORK lacks, and record all measurements."""
     work, figures = work.absolute(), dict[str, Any]()
-    plain, selecting = (draft(str(work), "one-node", _SETTINGS + more).recipe for more in ([], _SELECTING))
     for key in steps:
-        recipe = selecting if key in ("t2i/selected", "t2i/typical") else plain
-        figures[key] = {}
-        for size in records:
-            run = partial(_measure_warm, work, recipe, key, size)
-            figures[key][str(size)] = kept(work / "measured", f"{key.replace('/', '-')}-{size}", run)
-            print(key, size, figures[key][str(size)], flush=True)
-        first, *_, last = (
-            sum(figures[key][str(size)]["cpu_seconds"].values()) for size in (*records, records[-1])
-        )
-        figures[key]["growth"] = round(last / first, 1)
+        name = "-".join([key.replace("/", "-"), *map(str, records)])
+        figures[key] = kept(work / "measured", name, partial(measure_growth, work, key, records))
+        print(key, figures[key], flush=True)
     if tuple(records) == SIZES:
         write_result("growth", figures, ["numpy", "pyarrow"])
         write_rates(figures)
@@ -189,6 +209,6 @@ def main(work: Path, records: Sequence[int], steps: Sequence[str]) -> None:
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("work", type=Path)
-    parser.add_argument("--records", type=int, nargs="+", default=SIZES)
+    parser.add_argument("--records", type=int, nargs=2, default=SIZES)
     parser.add_argument("--steps", nargs="+", choices=STEPS, default=list(STEPS), metavar="KEY")
     main(**vars(parser.parse_args()))
