@@ -48,7 +48,7 @@ def messy(tmp_path_factory: pytest.TempPathFactory) -> tuple[Path, dict[str, str
         "b8.png": (encode(framed()), b"a cat", "border"),
         "b9.bmp": (encode(photo(53, 400, 400), "BMP"), b"a cat", "too_many_bytes"),
         "c0.png": (encode(photo(54)), None, "no_caption"),
-        "c1.png": (encode(photo(55)), b"\xea\xee\xf2", "caption_not_utf8"),
+        "c1.png": (encode(photo(55)), b"\xff\xfea\x00b", "caption_not_utf8"),
         "c2.png": (encode(photo(56)), b"x", "caption_short"),
         "x0.png": (encode(photo(0)), b"the same picture, other words", "exact_duplicate"),
         "x1.jpg": (encode(photo(1), "JPEG"), b"a dog", "near_duplicate"),

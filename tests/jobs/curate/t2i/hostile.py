@@ -114,7 +114,7 @@ def _odd(fresh: Callable[..., Image.Image], n: int) -> Iterator[Case]:
 
 
 def _captions(fresh: Photo, n: int) -> Iterator[Case]:
-    captions = (b"\xea\xee\xf2", b"x" * ((1 << 20) + 1), b" \n\t ", b"x", None)
+    captions = (b"\xff\xfea\x00b", b"x" * ((1 << 20) + 1), b" \n\t ", b"x", None)
     reasons = ("caption_not_utf8", "caption_long", "no_caption", "caption_short", "no_caption")
     yield Case("caption", "png", encode(fresh()), reasons[n % 5], captions[n % 5])
 
