@@ -11,17 +11,17 @@ Arrow file, or a row group of a Parquet file. Each piece of a stream decodes and
 
 from __future__ import annotations
 
+import hashlib
 import json
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from itertools import batched, pairwise
 from typing import NamedTuple
 
 import pyarrow.parquet as pq
-from pydantic import BaseModel, ValidationError
+from pydantic import BaseModel
 
 from nextscale import __version__
 from nextscale.infra.errors import UserError
@@ -159,12 +159,19 @@ def _recall_layout(cache: str, bundles: Bundles, read: Callable[[], _Layout]) ->
     if len(bundles.keys) != 1 or bundles.keys[0] is None:
         return read()
     uri = storage.join(cache, "pieces-1", f"{bundles.keys[0]:016x}.json")
-    with suppress(ValidationError):  # The cached file is missing or damaged.
-        return _Layout.model_validate_json(storage.find_bytes(uri) or b"")
+    # The first line is a checksum, because a damaged count would leave rows out of every piece.
+    checksum, _, data = (storage.find_bytes(uri) or b"").partition(b"\n")
+    if checksum == _compute_checksum(data):
+        return _Layout.model_validate_json(data)
     layout = read()
     if not bundles.find_changed([0]):
-        storage.publish_bytes(uri, layout.model_dump_json().encode())
+        data = layout.model_dump_json().encode()
+        storage.publish_bytes(uri, _compute_checksum(data) + b"\n" + data)
     return layout
+
+
+def _compute_checksum(data: bytes) -> bytes:
+    return hashlib.sha256(data).hexdigest().encode()
 
 
 def _read_layout(source: OneSource, file: FileInfo, max_bytes: int, splits_streams: bool) -> _Layout:

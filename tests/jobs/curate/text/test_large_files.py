@@ -143,8 +143,10 @@ def test_the_pieces_of_an_unchanged_file_are_found_without_opening_it(name, tmp_
     assert len(pieces) > 3
     assert [split(), split()] == [(pieces, True), (pieces, False)]
     (cached,) = (tmp_path / "cache/pieces-1").iterdir()
-    cached.write_bytes(cached.read_bytes()[:-9])
-    assert split() == (pieces, True)
+    whole = cached.read_bytes()
+    for damaged in (whole[:-9], b"{}", whole.replace(b"[[", b"[[1", 1)):  # The last two are valid JSON.
+        cached.write_bytes(damaged)
+        assert split() == (pieces, True)
     # The same size and modification time must not hide new content.
     before = (file := tmp_path / "source" / name).stat()
     file.write_bytes(file.read_bytes())
