@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 import io
+import math
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field
@@ -47,6 +48,7 @@ class ArraySteps:
         rows: int,
         noun: str,
         cost: int = 1,
+        max_units: int | None = None,
     ) -> Array:
         """Apply a function to consecutive ranges of `rows` rows, and concatenate the results.
 
@@ -57,8 +59,9 @@ class ArraySteps:
             take: a function that returns the argument of `function` for a range. It runs in this process.
             noun: the name of the rows in progress reports.
             cost: the factor by which ranges are shorter than `UNIT_ROWS`, for rows that take long.
+            max_units: the most ranges, for a function that takes less time per row in a longer range.
         """
-        size = max(1, UNIT_ROWS // cost)
+        size = max(1, UNIT_ROWS // cost, math.ceil(rows / (max_units or math.inf)))
         spans = [slice(at, min(at + size, rows)) for at in range(0, max(rows, 1), size)]
         if self.scratch is None or len(spans) == 1:
             return np.concatenate([function(take(span)) for span in spans])

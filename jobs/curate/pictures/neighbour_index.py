@@ -43,6 +43,9 @@ COMPARED = 4096
 SHORTLIST, CELLS_PER_REGION = 1024, 16
 """The most cells among which a query chooses, and the mean number of cells in a region."""
 
+_MAX_UNITS = 32
+"""The most work units of a search. A unit reads each cell once, so it needs many queries for each cell."""
+
 _SAMPLES_PER_CELL, _ITERATIONS = 32, 4
 _BLOCK = 128
 _ROW_MASK = (1 << 32) - 1
@@ -130,7 +133,11 @@ class NeighbourIndex:
     ) -> Ints:
         """Give workers the rows of some arrays in `order_M`, and return the results in the rows' order."""
         found = self._steps.compute(
-            function, lambda span: tuple(one[order_M[span]] for one in arrays), len(order_M), noun
+            function,
+            lambda span: tuple(one[order_M[span]] for one in arrays),
+            len(order_M),
+            noun,
+            max_units=_MAX_UNITS,
         )
         return found[np.argsort(order_M)]
 
@@ -150,8 +157,8 @@ class _Cells:
         """Return the `count` nearest cells [M, P] of some queries, given the queries and their regions."""
         queries_MD, regions_M = part
         cells_MP, size = np.empty((len(queries_MD), count), np.int64), min(SHORTLIST, len(self.centres_CD))
-        for region, rows in _group(regions_M):
-            cells_S = np.sort(_find_nearest(self.centres_CD, size, self.regions_RD[region, None])[0])
+        shortlists_RS = np.sort(_find_nearest(self.centres_CD, size, self.regions_RD[np.unique(regions_M)]))
+        for cells_S, (_, rows) in zip(shortlists_RS, _group(regions_M), strict=True):
             cells_MP[rows] = cells_S[_find_nearest(self.centres_CD[cells_S], count, queries_MD[rows])]
         return cells_MP
 
