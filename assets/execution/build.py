@@ -56,7 +56,7 @@ from nextscale.assets.home.forgotten_images import update_signatures
 from nextscale.assets.home.history.ancestor_packs import find_ancestor_packs
 from nextscale.assets.home.history.causes import why_outdated
 from nextscale.assets.home.history.code_edits import record_and_check_code
-from nextscale.assets.home.history.origins import find_origin, record, remember
+from nextscale.assets.home.history.origins import find_origin, record, record_current_libraries, remember
 from nextscale.assets.home.history.repeats import refuse_repeat
 from nextscale.assets.home.history.resumed import find_inherited_inputs
 from nextscale.assets.home.images.moving import wait_for_images
@@ -414,6 +414,7 @@ def _prepare_job(
     spec = archive_plugins(project.home, spec)
     models = revisions(project.home, settings)
     record(project, place, models)
+    record_current_libraries(project, place)
     _warn_of_code_edits(project, place, context, has_just_trained=False)
     if asset.partitioning.startswith("drop") and len(project.find_listings(asset.family)) > 1:
         weights = [some for key, some in place.upstream.items() if key.startswith("tokenizer/")]

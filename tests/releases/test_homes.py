@@ -42,6 +42,7 @@ from tests.unfitted import begin, draft
 import nextscale
 from nextscale.assets.curate import t2i, understanding
 from nextscale.assets.execution.build import build_assets
+from nextscale.assets.home.history import origins, repeats
 from nextscale.assets.pack import packing
 from nextscale.assets.train import training
 from nextscale.infra.errors import UserError
@@ -572,6 +573,29 @@ def test_a_raised_version_repeats_nothing_until_it_is_asked_to(open_project, mon
     assert old.status()["training/alignment"] == alignment
     assert old.run("--rebuild", LAST[0], "--select", LAST[0]) == []
     assert "nothing to rebuild" in old.said
+
+
+@pytest.mark.parametrize("is_upgraded", [True, False])
+def test_an_input_that_a_newer_library_rebuilt_starts_no_training(open_project, monkeypatch, is_upgraded):
+    old, before = open_project("0.1.1"), pack_job.run
+    # The current jobs build both outputs, so that no job's version can explain a difference later.
+    for area in ("packs", "checkpoints"):
+        shutil.rmtree(old.home / area / "pretrain")
+    old.run(f"--select=packs/pretrain,{LAST[0]}")
+    shutil.rmtree(old.status()["packs/pretrain"]["folder"])
+    monkeypatch.setattr(pack_job, "run", lambda spec, to: before(spec.model_copy(update={"seed": 1}), to))
+    if not is_upgraded:  # The user's own deletion is then the only cause of the new bytes.
+        assert LAST[0] in old.run(f"--select=packs/pretrain,{LAST[0]}")
+        return
+    versions = origins.read_library_versions() | {"pyarrow": "99.0.0"}
+    for module in (origins, repeats):
+        monkeypatch.setattr(module, "read_library_versions", lambda: versions)
+    with pytest.raises(
+        UserError, match=r"would be trained again .* after an upgrade of pyarrow; .* --rebuild"
+    ):
+        old.run(f"--select=packs/pretrain,{LAST[0]}")
+    assert len(old.models("pretrain")) == 1
+    assert old.run("--set=stages.pretrain.steps=10", f"--select={LAST[0]}") == LAST[:1]
 
 
 def test_rebuilt_inputs_do_not_start_a_training_by_themselves(open_project, monkeypatch):

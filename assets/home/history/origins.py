@@ -8,6 +8,9 @@ be hashed as model weights.
 from __future__ import annotations
 
 from collections.abc import Mapping
+from functools import cache
+from importlib.metadata import distributions
+from itertools import islice
 from typing import Annotated, Any
 
 from pydantic import BaseModel, Field, ValidationError
@@ -25,6 +28,18 @@ from nextscale.jobs.common.fingerprints.pins import ORIGINS
 from nextscale.jobs.common.recipe import Recipe
 
 FORMAT = 1
+
+_LIBRARIES = (
+    "av",
+    "numpy",
+    "opencv-python-headless",
+    "pillow",
+    "pyarrow",
+    "tokenizers",
+    "torch",
+    "transformers",
+)
+"""The libraries whose upgrade can change an output's bytes. Every Parquet file names pyarrow's version."""
 
 
 class Origin(BaseModel):
@@ -46,6 +61,8 @@ class Origin(BaseModel):
     """
     corrections: dict[str, str] = Field(default={}, exclude_if=lambda hashes: not hashes)
     """The hash of each family's corrections at the time, which the archived recipe does not hold."""
+    libraries: dict[str, str] = {}
+    """The versions of the libraries with which the output was last built. Records before 0.9.0 have none."""
 
 
 def origin_of(place: Place, recipe: Recipe, home: str) -> Origin:
@@ -59,7 +76,14 @@ def origin_of(place: Place, recipe: Recipe, home: str) -> Origin:
         inputs={key: [one.removeprefix(f"{home}/") for one in some] for key, some in place.upstream.items()},
         corrections=recipe._corrections,
         plugins=[one.identity for _, one in plugins_in(place.asset.settings(recipe, place.partition))],
+        libraries=read_library_versions(),
     )
+
+
+@cache
+def read_library_versions() -> dict[str, str]:
+    """Return the installed version of each library that shapes outputs, without importing any."""
+    return {name: one.version for name in _LIBRARIES for one in islice(distributions(name=name), 1)}
 
 
 def find_origin(project: Project, folder: str) -> Origin | None:
@@ -96,6 +120,13 @@ def record(project: Project, place: Place, models: Mapping[str, str] | None = No
             update={"models": dict(models or {})}
         )
         storage.publish_bytes(uri, origin.model_dump_json(indent=1).encode())
+
+
+def record_current_libraries(project: Project, place: Place) -> None:
+    """Update the library versions in the record of an output that is about to be built again."""
+    if (origin := find_origin(project, place.folder)) and origin.libraries != read_library_versions():
+        data = origin.model_copy(update={"libraries": read_library_versions()}).model_dump_json(indent=1)
+        storage.publish_bytes(_uri(project.home, place.folder), data.encode())
 
 
 def find_replaced_inputs(project: Project, place: Place) -> set[str]:

@@ -6,7 +6,13 @@ from typing import Any
 
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home import adopted_outputs
-from nextscale.assets.home.history.origins import Origin, content_hash_at, find_origin, origin_of
+from nextscale.assets.home.history.origins import (
+    Origin,
+    content_hash_at,
+    find_origin,
+    origin_of,
+    read_library_versions,
+)
 from nextscale.assets.home.home_file import Replacement
 from nextscale.assets.home.locate import Place, describe
 from nextscale.assets.home.project import Project
@@ -75,6 +81,7 @@ def _explain_upgrade(project: Project, then: Origin, now: Origin) -> str:
     The result is "" if there is none, or if the user's settings or the raw data differ too.
     """
     remade, reasons, own = set[str](), set[str](), now.asset
+    libraries = set[str]()
     assets, faults = {one.key: one for one in job_assets(project.recipe)}, set[str]()
     pairs, seen = [(then, now)], set[tuple[str, str]]()
     while pairs:
@@ -91,6 +98,7 @@ def _explain_upgrade(project: Project, then: Origin, now: Origin) -> str:
         faults.update(assets[now.asset].list_faults(then.version) if now.asset in assets else ())
         remade |= {now.asset} - {own} if then.version != now.version else set()
         inputs = {pair for key in then.inputs for pair in zip(then.inputs[key], now.inputs[key], strict=True)}
+        libraries.update(*(_list_upgrades_of_input(project, then, a) for a, b in inputs if a == b))
         for pair in inputs - seen:
             if _is_relisted(project, *pair):
                 remade.add(now.asset)
@@ -100,7 +108,17 @@ def _explain_upgrade(project: Project, then: Origin, now: Origin) -> str:
                     return ""
                 pairs.append((before, after))
         seen |= inputs
-    return _describe_upgrade(reasons, faults, remade)
+    return _describe_upgrade(reasons, faults, remade, libraries)
+
+
+def _list_upgrades_of_input(project: Project, reader: Origin, folder: str) -> set[str]:
+    """Return the upgrades after which an input was built again in its folder, since `reader` has read it."""
+    origin = find_origin(project, storage.join(project.home, folder))
+    if origin is None or origin.libraries != read_library_versions():
+        return set()
+    if not reader.libraries:
+        return {"nextscale"}
+    return {name for name, version in origin.libraries.items() if reader.libraries.get(name) != version}
 
 
 def _omit_added(asset: JobAsset, origin: Origin, version: str) -> Origin:
@@ -120,13 +138,18 @@ def _has_same_inputs(then: Origin, now: Origin) -> bool:
     )
 
 
-def _describe_upgrade(reasons: set[str], faults: set[str], remade: set[str]) -> str:
-    """Describe the unsafe defaults, or else the wrong results, or else the assets that newer code rebuilt."""
+def _describe_upgrade(reasons: set[str], faults: set[str], remade: set[str], libraries: set[str]) -> str:
+    """Describe the first cause that applies: unsafe defaults, wrong results, newer jobs or libraries."""
     if reasons:
         return f"because a default was unsafe: {'; '.join(sorted(reasons))}"
     if faults:
         return f"because older code gave a wrong result; since then: {'; '.join(sorted(faults))}"
-    return f"with the same settings, as newer code rebuilt {', '.join(sorted(remade))}" if remade else ""
+    if remade:
+        return f"with the same settings, as newer code rebuilt {', '.join(sorted(remade))}"
+    if libraries:
+        names = ", ".join(sorted(libraries))
+        return f"with the same settings, as an input was rebuilt after an upgrade of {names}"
+    return ""
 
 
 def _is_relisted(project: Project, before: str, after: str) -> bool:
