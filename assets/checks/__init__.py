@@ -35,6 +35,7 @@ from nextscale.jobs.common.formats.tar_index import RESTORE, DamagedTarError, fi
 from nextscale.jobs.common.formats.tar_reader import CuratedTar
 from nextscale.jobs.common.vlm.review import review
 from nextscale.jobs.common.vlm.settings import Asked
+from nextscale.jobs.curate.pictures.embeddings import stack_embeddings
 from nextscale.jobs.curate.pictures.thresholds import with_thresholds
 from nextscale.jobs.curate.rules import Rule, _score_rules, _with_bounds
 from nextscale.jobs.ingest.sources.listings.uncounted_records import (
@@ -447,8 +448,7 @@ def stored_embeddings(folder: str) -> Iterator[tuple[pa.Table, npt.NDArray[np.fl
         sizes = pc.binary_length(table["embedding"])
         for size in sizes.unique():  # Only a damaged file has several.
             rows = table.filter(pc.equal(sizes, size))
-            halves = np.frombuffer(b"".join(rows["embedding"].to_pylist()), "<f2")
-            yield rows, halves.reshape(len(rows), -1).astype(np.float32)
+            yield rows, stack_embeddings(rows["embedding"]).astype(np.float32)
 
 
 DUPLICATES = Check(

@@ -7,7 +7,7 @@ account for every record of the drop from its own inputs.
 
 from __future__ import annotations
 
-from collections.abc import Container, Hashable, Iterable, Sequence
+from collections.abc import Collection, Container, Hashable, Iterable, Sequence
 from typing import Any
 
 import numpy as np
@@ -69,7 +69,7 @@ def merge(tables: Iterable[pa.Table]) -> pa.Table:
     return merge_sorted(tables, "source")
 
 
-def set_column(table: pa.Table, name: str, values: list[Any], type_: pa.DataType) -> pa.Table:
+def set_column(table: pa.Table, name: str, values: Collection[Any], type_: pa.DataType) -> pa.Table:
     """Return the table with the named column replaced, or appended if the table has no such column."""
     column = pa.array(values, type_)
     index = table.schema.get_field_index(name)

@@ -69,7 +69,7 @@ class ArraySteps:
 
         self.started += 1
         # Raise the version if a step's rows or results change, or an interrupted job would reuse old ones.
-        output = Output(storage.join(self.scratch, f"v2-{self.started}-{rows}"))
+        output = Output(storage.join(self.scratch, f"v3-{self.started}-{rows}"))
         units = [Unit(f"{one.start}-{one.stop}", take(one), one.stop - one.start) for one in spans]
         work = partial(_publish_part, function, output)
         receipts = run_units(output, units, work, self.report, self.resources, noun=noun)

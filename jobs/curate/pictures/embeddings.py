@@ -1,11 +1,12 @@
 """The storage format of embeddings: Parquet tables with one row per decodable image, in half precision.
 
-Shapes: N images, D width of an embedding.
+Shapes: N images, M images in one file, D width of an embedding.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from typing import Any
 
 import numpy as np
 import numpy.typing as npt
@@ -28,18 +29,27 @@ SCHEMA = pa.schema(
 Halves = npt.NDArray[np.float16]
 
 
+def stack_embeddings(column: pa.ChunkedArray, dtype: str = "<f2") -> npt.NDArray[Any]:
+    """Convert a column of stored embeddings, which all have the same width, to a read-only array [N, D]."""
+    if not len(column):
+        return np.empty((0, 0), dtype)
+    size = len(column[0].as_py())
+    rows = column.cast(pa.binary(size)).combine_chunks()
+    data = rows.buffers()[1].slice(rows.offset * size, len(rows) * size)
+    return np.frombuffer(data, dtype).reshape(len(rows), -1)
+
+
 def read_embeddings(folder: str, sources: Sequence[str]) -> Halves:
     """Read the embeddings [N, D] of the named images from a finished `t2i/embedded`, in the given order."""
     numbers = {source: number for number, source in enumerate(sources)}
     vectors_ND: Halves = np.empty((len(sources), 0), np.float16)
     for path in read_manifest(folder).paths(SUFFIX):
         table = read_table(storage.join(folder, path), ["source", "embedding"])
-        for source, data in zip(table["source"].to_pylist(), table["embedding"], strict=True):
-            if (number := numbers.pop(source, None)) is None:
-                continue
-            vector_D = np.frombuffer(data.as_py(), "<f2")
+        rows_M = np.array([numbers.pop(source, -1) for source in table["source"].to_pylist()], np.int64)
+        if (is_wanted_M := rows_M >= 0).any():
+            part_MD = stack_embeddings(table["embedding"])
             if not vectors_ND.shape[1]:
-                vectors_ND = np.empty((len(sources), len(vector_D)), np.float16)
-            vectors_ND[number] = vector_D
+                vectors_ND = np.empty((len(sources), part_MD.shape[1]), np.float16)
+            vectors_ND[rows_M[is_wanted_M]] = part_MD[is_wanted_M]
     assert not numbers, f"{len(numbers)} images were never embedded"
     return vectors_ND

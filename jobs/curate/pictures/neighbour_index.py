@@ -84,7 +84,7 @@ class NeighbourIndex:
     def __init__(self, vectors_ND: Vectors, metric: Metric, steps: ArraySteps) -> None:
         self._vectors_ND, self._metric, self._steps = vectors_ND, metric, steps
         self._cells = _fit_cells(vectors_ND, metric)
-        self._order_N, cells_NP = self._probe(vectors_ND)
+        self._regions_N, cells_NP = self._probe(vectors_ND)
         self._members = {cell: rows[:COMPARED] for cell, rows in _group(cells_NP[:, 0])}
         self._sizes_C = np.bincount(cells_NP[:, 0], minlength=len(self._cells.centres_CD)).astype(np.int32)
         self._probes_NP = self._limit(cells_NP)
@@ -92,12 +92,20 @@ class NeighbourIndex:
     def find_earlier(self) -> Neighbours:
         """Find the neighbours of each indexed embedding among the embeddings before it."""
         ends_N = np.arange(len(self._vectors_ND))
-        return self._search(self._vectors_ND, self._order_N, self._probes_NP, ends_N, NEIGHBOURS)
+        # A unit whose queries are all early rows can skip the later members of each cell.
+        groups_N = ends_N * 4 // len(ends_N) * len(self._cells.regions_RD) + self._regions_N
+        return self._search(self._vectors_ND, groups_N, self._probes_NP, ends_N, NEIGHBOURS)
+
+    def find_own(self, count: int) -> Neighbours:
+        """Find `count` neighbours for each indexed embedding, which usually include the embedding itself."""
+        ends_N = np.full(len(self._vectors_ND), len(self._vectors_ND))
+        return self._search(self._vectors_ND, self._regions_N, self._probes_NP, ends_N, count)
 
     def find(self, queries_MD: Vectors, count: int = NEIGHBOURS) -> Neighbours:
         """Find `count` neighbours for each of other embeddings."""
-        (order_M, cells_MP), ends_M = self._probe(queries_MD), np.full(len(queries_MD), len(self._vectors_ND))
-        return self._search(queries_MD, order_M, self._limit(cells_MP), ends_M, count)
+        regions_M, cells_MP = self._probe(queries_MD)
+        ends_M = np.full(len(queries_MD), len(self._vectors_ND))
+        return self._search(queries_MD, regions_M, self._limit(cells_MP), ends_M, count)
 
     def list_compared(self, row: int) -> Ints:
         """Return all rows with which `find_earlier` compares an indexed embedding, in ascending order."""
@@ -105,12 +113,10 @@ class NeighbourIndex:
         return np.sort(rows[rows < row])
 
     def _probe(self, queries_MD: Vectors) -> tuple[Ints, Ints]:
-        """Return the order [M] in which workers get the queries, and each query's nearest cells [M, P]."""
+        """Return each query's region [M] and its nearest cells [M, P]."""
         regions_M = self._cells.find_regions(queries_MD)
-        # A unit whose queries are all early rows can skip the later members of each cell.
-        order_M = np.lexsort((regions_M, np.arange(len(regions_M)) * 4 // len(regions_M)))
         find = partial(self._cells.find, min(PROBES, len(self._cells.centres_CD)))
-        return order_M, self._compute(find, (queries_MD, regions_M), order_M, "images indexed")
+        return regions_M, self._compute(find, (queries_MD, regions_M), regions_M, "images indexed")
 
     def _limit(self, cells_MP: Ints) -> Ints:
         """Replace the cells that follow a query's first `COMPARED` members by -1, in place."""
@@ -121,17 +127,18 @@ class NeighbourIndex:
         return cells_MP
 
     def _search(
-        self, queries_MD: Vectors, order_M: Ints, probes_MP: Ints, ends_M: Ints, count: int
+        self, queries_MD: Vectors, groups_M: Ints, probes_MP: Ints, ends_M: Ints, count: int
     ) -> Neighbours:
         search = partial(_search_cells, self._vectors_ND, self._members, self._metric, count)
-        keys_MK = self._compute(search, (queries_MD, probes_MP, ends_M), order_M, "images looked up")
+        keys_MK = self._compute(search, (queries_MD, probes_MP, ends_M), groups_M, "images looked up")
         rows_MK = np.where(keys_MK == _NO_NEIGHBOUR, -1, keys_MK & _ROW_MASK)
         return Neighbours(rows_MK, np.asarray(-(keys_MK >> 32) / LENGTH**2, np.float32))
 
     def _compute(
-        self, function: Callable[[Any], Ints], arrays: tuple[Vectors, ...], order_M: Ints, noun: str
+        self, function: Callable[[Any], Ints], arrays: tuple[Vectors, ...], groups_M: Ints, noun: str
     ) -> Ints:
-        """Give workers the rows of some arrays in `order_M`, and return the results in the rows' order."""
+        """Give workers the rows of some arrays group by group, and return the results in the rows' order."""
+        order_M = np.argsort(groups_M, kind="stable")
         found = self._steps.compute(
             function,
             lambda span: tuple(one[order_M[span]] for one in arrays),
@@ -153,10 +160,10 @@ class _Cells:
         """Return the region [M] of each query."""
         return _find_nearest(self.regions_RD, 1, queries_MD)[:, 0]
 
-    def find(self, count: int, part: tuple[Vectors, Ints]) -> Ints:
+    def find(self, count: int, part: tuple[Vectors, Ints]) -> Vectors:
         """Return the `count` nearest cells [M, P] of some queries, given the queries and their regions."""
         queries_MD, regions_M = part
-        cells_MP, size = np.empty((len(queries_MD), count), np.int64), min(SHORTLIST, len(self.centres_CD))
+        cells_MP, size = np.empty((len(queries_MD), count), np.int32), min(SHORTLIST, len(self.centres_CD))
         shortlists_RS = np.sort(_find_nearest(self.centres_CD, size, self.regions_RD[np.unique(regions_M)]))
         for cells_S, (_, rows) in zip(shortlists_RS, _group(regions_M), strict=True):
             cells_MP[rows] = cells_S[_find_nearest(self.centres_CD[cells_S], count, queries_MD[rows])]

@@ -28,6 +28,7 @@ from nextscale.infra.job import JobSpec, Resources
 from nextscale.infra.outputs.manifest import digest, read_table
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.fingerprints.pins import apply_pins, pin
+from nextscale.jobs.curate.pictures.embeddings import stack_embeddings
 from nextscale.jobs.curate.pictures.settings import Embedding, EmbedSettings, TransformersEmbedder
 from nextscale.jobs.curate.pictures.thresholds import ENCODER, OWN
 
@@ -74,11 +75,7 @@ class Embeddings:
             table = read_table(uri, ["source", self.column]).drop_null()
             if not len(table):
                 continue
-            rows = table[self.column].cast(pa.binary(len(table[self.column][0].as_py()))).combine_chunks()
-            data = rows.buffers()[1]
-            vectors_ND = np.frombuffer(data, "u1" if self.column == "colours" else "<f2").reshape(
-                len(table), -1
-            )
+            vectors_ND = stack_embeddings(table[self.column], "u1" if self.column == "colours" else "<f2")
             if self.column == "colours":
                 # The last element keeps the brightness, which the normalisation would remove.
                 vectors_ND = np.pad(vectors_ND / 255 - 0.5, ((0, 0), (0, 1)), constant_values=4)

@@ -10,7 +10,7 @@ Shapes: N photos of a class, M its close-ups, R some of its photos, K neighbours
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 
 import numpy as np
 import numpy.typing as npt
@@ -32,14 +32,15 @@ from nextscale.jobs.curate.catalogue import (
     set_column,
 )
 from nextscale.jobs.curate.classes import read_classes
-from nextscale.jobs.curate.originals import Row
-from nextscale.jobs.curate.pictures.neighbour_index import Metric, NeighbourIndex, Vectors, quantise
+from nextscale.jobs.curate.pictures.embeddings import stack_embeddings
+from nextscale.jobs.curate.pictures.neighbour_index import Ints, Metric, NeighbourIndex, Vectors, quantise
 from nextscale.jobs.curate.pictures.thumbnails import thumbnails_of
 from nextscale.jobs.curate.show import sample, show
 from nextscale.jobs.curate.stages import publish_decided
 from nextscale.jobs.curate.t2i.main_subject.columns import (
     CROP,
     EMBEDDING,
+    MEASURES,
     PROMINENCE,
     SCHEMA,
     SUFFIX,
@@ -80,13 +81,16 @@ def run(spec: JobSpec[TypicalSettings], report: Reporter) -> Manifest:
     located = only_input(spec, "t2i/located" if "t2i/located" in spec.inputs else "t2i/surveyed")
     catalogue = kept_rows(read_catalogue(folder))
     files = [file for file in read_manifest(located).files if file.path.endswith(SUFFIX)]
-    measured = {row["source"]: row for row in read_parts(located, files, SCHEMA).to_pylist()}
-    marked = mark_changed(catalogue, set(catalogue["source"].to_pylist()) - measured.keys())
+    measured = read_parts(located, files, SCHEMA)
+    missing = catalogue["source"].filter(pc.invert(pc.is_in(catalogue["source"], measured["source"])))
+    marked = mark_changed(catalogue, set(missing.to_pylist()))
     catalogue, changed = kept_rows(marked), marked.filter(pc.not_equal(marked["status"], "kept"))
-    rows = [measured[source] for source in catalogue["source"].to_pylist()]
-    classes, catalogue = read_classes(folder), _add_crops(catalogue, rows, spec.settings)
+    rows_N = pc.index_in(catalogue["source"], measured["source"]).to_numpy()
+    catalogue = _add_crops(catalogue, measured.select(list(MEASURES)).take(rows_N), spec.settings)
+    classes, embeddings_ND = read_classes(folder), stack_embeddings(measured[EMBEDDING])[rows_N]
+    del measured
     with open_array_steps(spec, report) as steps:
-        catalogue = _apply_quotas(catalogue, rows, classes, spec.settings.max_images, steps)
+        catalogue = _apply_quotas(catalogue, embeddings_ND, classes, spec.settings.max_images, steps)
     _report_empty_classes(report, catalogue, classes)
     output, scored = Output(spec.output), only_input(spec, "t2i/scored")
     show_decided(output, report, catalogue, scored, lambda row: f"{row[TYPICALITY]:.2f}")
@@ -126,16 +130,7 @@ def measure_typicality(
     close_ups_M = np.flatnonzero(prominences_N >= np.median(prominences_N))
     count = min(_NEIGHBOURS, max(1, len(close_ups_M) // 5))
     if len(embeddings_ND) > MAX_EXACT:
-        integers_ND = quantise(embeddings_ND)
-        found = NeighbourIndex(integers_ND[close_ups_M], Metric(), steps or ArraySteps()).find(
-            integers_ND, count + 1
-        )
-        is_other_NK = (found.rows_MK >= 0) & (
-            close_ups_M[found.rows_MK] != np.arange(len(integers_ND))[:, None]
-        )
-        is_used_NK = is_other_NK & (is_other_NK.cumsum(axis=1, dtype=np.int8) <= count)
-        sums_N = found.cosines_MK.sum(axis=1, dtype=np.float64, where=is_used_NK)
-        return np.asarray(sums_N / is_used_NK.sum(axis=1).clip(min=1)).round(4)
+        return _average_neighbours(quantise(embeddings_ND), close_ups_M, count, steps or ArraySteps())
     embeddings_ND = embeddings_ND.astype(np.float64)
     close_ups_MD, means = embeddings_ND[close_ups_M], []
     for rows_R in np.array_split(np.arange(len(embeddings_ND)), -(-len(embeddings_ND) // _ROWS_AT_ONCE)):
@@ -144,38 +139,55 @@ def measure_typicality(
     return np.concatenate(means).round(4)
 
 
-def _add_crops(catalogue: pa.Table, rows: Sequence[Row], settings: TypicalSettings) -> pa.Table:
-    has_caption = [bool((text or "").strip()) for text in catalogue["caption"].to_pylist()]
-    is_cropped = [
-        settings.crop and row[PROMINENCE] >= MIN_PROMINENCE and (settings.crop_captioned or not captioned)
-        for row, captioned in zip(rows, has_caption, strict=True)
-    ]
+def _average_neighbours(
+    integers_ND: Vectors, close_ups_M: Ints, count: int, steps: ArraySteps
+) -> npt.NDArray[np.float64]:
+    """Return each photo's mean cosine [N] with the `count` nearest other close-ups that an index finds."""
+    index, means_N = NeighbourIndex(integers_ND[close_ups_M], Metric(), steps), np.empty(len(integers_ND))
+    parts = [(close_ups_M, index.find_own(count + 1))]
+    if len(others_R := np.delete(np.arange(len(integers_ND)), close_ups_M)):
+        parts.append((others_R, index.find(integers_ND[others_R], count + 1)))
+    for rows_R, found in parts:
+        is_other_RK = (found.rows_MK >= 0) & (close_ups_M[found.rows_MK] != rows_R[:, None])
+        is_used_RK = is_other_RK & (is_other_RK.cumsum(axis=1, dtype=np.int8) <= count)
+        sums_R = found.cosines_MK.sum(axis=1, dtype=np.float64, where=is_used_RK)
+        means_N[rows_R] = sums_R / is_used_RK.sum(axis=1).clip(min=1)
+    return means_N.round(4)
+
+
+def _add_crops(catalogue: pa.Table, measures: pa.Table, settings: TypicalSettings) -> pa.Table:
+    is_cropped_N = (measures[PROMINENCE].to_numpy() >= MIN_PROMINENCE) & settings.crop
+    if not settings.crop_captioned:
+        is_cropped_N &= np.array(
+            [not (text or "").strip() for text in catalogue["caption"].to_pylist()], bool
+        )
     for name in CROP:
-        values = [row[name] if cropped else None for row, cropped in zip(rows, is_cropped, strict=True)]
-        catalogue = set_column(catalogue, name, values, pa.int32())
-    return set_column(catalogue, PROMINENCE, [row[PROMINENCE] for row in rows], pa.float64())
+        values_N = np.ma.masked_where(~is_cropped_N, measures[name].to_numpy())
+        catalogue = set_column(catalogue, name, values_N, pa.int32())
+    return set_column(catalogue, PROMINENCE, measures[PROMINENCE].to_numpy(), pa.float64())
 
 
 def _apply_quotas(
     catalogue: pa.Table,
-    rows: Sequence[Row],
+    embeddings_ND: Vectors,
     classes: Mapping[str, str],
     max_images: int | None,
     steps: ArraySteps,
 ) -> pa.Table:
-    members = defaultdict(list)
-    for number, row in enumerate(rows):
-        members[classes[row["source"]]].append(number)
-    quotas = split_quota({name: len(numbers) for name, numbers in members.items()}, max_images or len(rows))
-    typicality, details = np.zeros(len(rows)), list[str | None]([None] * len(rows))
+    members, total = defaultdict(list), len(catalogue)
+    for number, source in enumerate(catalogue["source"].to_pylist()):
+        members[classes[source]].append(number)
+    quotas = split_quota({name: len(numbers) for name, numbers in members.items()}, max_images or total)
+    prominences_N, typicality_N = catalogue[PROMINENCE].to_numpy(), np.zeros(total)
+    details = list[str | None]([None] * total)
     for name, numbers in members.items():
-        embeddings_ND = np.stack([np.frombuffer(rows[number][EMBEDDING], "<f2") for number in numbers])
-        prominences_N = np.array([rows[number][PROMINENCE] for number in numbers])
-        typicality[numbers] = measure_typicality(embeddings_ND, prominences_N, steps)
-        ranked = sorted(numbers, key=lambda one: -typicality[one] - PROMINENCE_WEIGHT * rows[one][PROMINENCE])
-        for rank, number in enumerate(ranked[quotas[name] :], quotas[name] + 1):
+        rows_R = np.array(numbers)
+        typicality_N[rows_R] = measure_typicality(embeddings_ND[rows_R], prominences_N[rows_R], steps)
+        scores_R = typicality_N[rows_R] + PROMINENCE_WEIGHT * prominences_N[rows_R]
+        ranked_R = rows_R[np.argsort(-scores_R, kind="stable")]
+        for rank, number in enumerate(ranked_R[quotas[name] :].tolist(), quotas[name] + 1):
             details[number] = f"rank {rank} of {len(numbers)}, the quota is {quotas[name]}"
-    catalogue = set_column(catalogue, TYPICALITY, typicality.tolist(), pa.float64())
+    catalogue = set_column(catalogue, TYPICALITY, typicality_N, pa.float64())
     return reject(catalogue, [detail and ATYPICAL for detail in details], details)
 
 
