@@ -7,6 +7,7 @@ import sys
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from itertools import groupby
+from operator import itemgetter
 from pathlib import PurePosixPath
 from typing import Any
 
@@ -60,15 +61,15 @@ def plan_units(
     """Split catalogue rows into work units: one per shard, or several if the shard exceeds `unit_bytes`.
 
     Args:
-        rows: catalogue rows with the columns `shard`, `source` and `bytes`.
+        rows: catalogue rows with the columns `shard` and `source`, and `bytes` if there is a limit.
         shards: the drop's shards.
         unit_bytes: the size limit of a unit, or None for no limit. A larger record gets a unit of its own.
     """
     by_name = {shard.name: shard for shard in shards}
-    ordered = sorted(rows, key=lambda row: (row["shard"], row["source"]))
+    ordered = sorted(rows, key=itemgetter("shard", "source"))
     units = []
     for name, group in groupby(ordered, key=lambda row: str(row["shard"])):
-        for number, part in enumerate(cut(group, lambda row: row["bytes"], unit_bytes)):
+        for number, part in enumerate(cut(group, lambda row: row["bytes"] if unit_bytes else 0, unit_bytes)):
             unit_name = f"{name}-{number:03d}" if number else name
             units.append(Unit(unit_name, ShardRows(by_name[name], tuple(part)), len(part)))
     return units

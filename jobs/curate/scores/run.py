@@ -97,7 +97,7 @@ def _score(spec: JobSpec[PerRecordSettings], report: Reporter, folder: str, work
     output = Output(spec.output)
     kept = kept_rows(read_catalogue(folder))
     rows = kept.select([name for name in kept.column_names if name not in _NOT_NEEDED]).to_pylist()
-    units = plan_units([{"bytes": 0} | row for row in rows], read_shards(folder), None)
+    units = plan_units(rows, read_shards(folder), None)
     if units:
         require_gpus(spec.resources, spec.settings.plugin.target)
     plugin = spec.settings.plugin
