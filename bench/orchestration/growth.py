@@ -8,7 +8,9 @@ that decode images or run networks are replaced by stand-ins, whose time does no
 each, so their time is linear. The search for altered copies is off.
 
 The speed of a shared host varies by more than the margin of the goal. Both sizes therefore run at the same
-time, in two processes, and the smaller is repeated for as long as the larger takes.
+time, in two processes, and the smaller is repeated for as long as the larger takes. Its
+repeats reuse their memory, while the larger must get new pages from the kernel, so the results also have the
+growth without the kernel's time.
 
 WORK keeps the outputs and each finished measurement, and needs 15 GB. A run with the default
 sizes writes the results file and the `large_drops` of `rates.json`, and fails if a step's time grows more
@@ -19,6 +21,7 @@ from __future__ import annotations
 
 import argparse
 import pickle
+import resource
 import shutil
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Sequence
@@ -29,10 +32,11 @@ from multiprocessing import Manager
 from pathlib import Path
 from statistics import fmean
 from threading import Event
-from time import process_time
 from typing import Any
 from unittest.mock import patch
 
+import numpy as np
+import numpy.typing as npt
 from tests.jobs.support import publish_tokenizer
 from tests.unfitted import draft
 
@@ -52,6 +56,7 @@ from nextscale.jobs.tokenize.extract import run as extract
 
 SIZES, MAX_GROWTH = (100_000, 1_000_000), 12
 _WARM_UP = 1000
+_PARTS = "job", "units", "checks"
 
 _SETTINGS = [
     "sources.t2i={kind: scenes, count: 1}",
@@ -99,6 +104,12 @@ def _prepare_input(home: Path, key: str, records: int, reader: str) -> str:
     return str(folder)
 
 
+def _read_clocks() -> npt.NDArray[np.float64]:
+    """Return the CPU seconds of this process, and the part of them that the kernel has used."""
+    usage = resource.getrusage(resource.RUSAGE_SELF)
+    return np.array([usage.ru_utime + usage.ru_stime, usage.ru_stime])
+
+
 def measure_step(home: Path, recipe: Recipe, key: str, records: int) -> dict[str, Any]:
     """Build and check one output, and return the CPU seconds, the counts and hashes to compare commits by."""
     asset = next(one for one in job_assets(recipe) if one.key == key)
@@ -110,20 +121,20 @@ def measure_step(home: Path, recipe: Recipe, key: str, records: int) -> dict[str
         shutil.rmtree(old, ignore_errors=True)
     names: Any = {"asset": key, "partition": partition, "fingerprint": "", "cache": str(home / "cache")}
     spec = JobSpec[Any](**names, inputs=inputs, output=str(folder), settings=settings)
-    seconds, stand_in, job = defaultdict[str, float](float), STEPS[key], load_job(asset.job)
+    seconds, stand_in, job = defaultdict[str, Any](partial(np.zeros, 2)), STEPS[key], load_job(asset.job)
 
     def run_here(output: Output, pending: Sequence[Unit[Any]], work: Any, *_: object) -> Iterator[Any]:
         for unit in pending:
             pickle.dumps(unit)  # A job pays for sending its units.
-            start = process_time()
+            start = _read_clocks()
             outcome: Outcome = run_unit(unit, output, partial(stand_in, spec) if stand_in else work)
-            seconds["stand_ins" if stand_in else "units"] += process_time() - start
+            seconds["stand_ins" if stand_in else "units"] += _read_clocks() - start
             yield unit, outcome
 
     def time_packing_step(*arguments: Any, do: Any = Steps.do) -> Any:
         """Count a step's only unit as a unit too. It runs in the job's process, but not with more data."""
-        start, receipts = process_time(), do(*arguments)
-        seconds["units"] += process_time() - start if len(receipts) == 1 else 0
+        start, receipts = _read_clocks(), do(*arguments)
+        seconds["units"] += _read_clocks() - start if len(receipts) == 1 else 0
         return receipts
 
     with ExitStack() as patches:
@@ -132,17 +143,18 @@ def measure_step(home: Path, recipe: Recipe, key: str, records: int) -> dict[str
         # These two need a real tokenizer and real images, and take a fixed time.
         patches.enter_context(patch.object(extract, "_check", lambda _: {"text_vocabulary": 256}))
         patches.enter_context(patch.object(extract, "decoded_back", lambda *_: {}))
-        start = process_time()
+        start = _read_clocks()
         manifest = job(spec, SilentReporter())
-        seconds["job"] = process_time() - start - sum(seconds.values())
+        seconds["job"] = _read_clocks() - start - sum(seconds.values())
     context = Context(recipe, asset, lambda: iter(()))
     output = Published(spec.output, manifest, inputs, settings, asset.records_from, context=context)
-    start = process_time()
+    start = _read_clocks()
     verdicts = {check.name: check.run(output) for check in asset.checks}
-    seconds["checks"] = process_time() - start
+    seconds["checks"] = _read_clocks() - start
     assert all(verdicts[check.name].passed for check in asset.checks if check.blocks), verdicts
     return {
-        "cpu_seconds": {name: round(seconds[name], 2) for name in ("job", "units", "checks")},
+        "cpu_seconds": {name: round(float(seconds[name][0]), 2) for name in _PARTS},
+        "system_seconds": round(float(sum(seconds[name][1] for name in _PARTS)), 2),
         "job": asset.job.removeprefix("nextscale.jobs.").removesuffix(":run"),
         "records": manifest.counts.total,
         "rejected": manifest.counts.rejected,
@@ -159,9 +171,9 @@ def _measure_warm(work: Path, key: str, records: int, until: Event | None = None
     runs = [measure_step(work / str(records), recipe, key, records)]
     while until and not until.is_set():
         runs.append(measure_step(work / str(records), recipe, key, records))
-    names = runs[0]["cpu_seconds"]
-    seconds = {name: round(fmean(one["cpu_seconds"][name] for one in runs), 2) for name in names}
-    return runs[0] | {"cpu_seconds": seconds, "runs": len(runs)}
+    seconds = {name: round(fmean(one["cpu_seconds"][name] for one in runs), 2) for name in _PARTS}
+    system = round(fmean(one["system_seconds"] for one in runs), 2)
+    return runs[0] | {"cpu_seconds": seconds, "system_seconds": system, "runs": len(runs)}
 
 
 def measure_growth(work: Path, key: str, sizes: Sequence[int]) -> dict[str, Any]:
@@ -174,7 +186,9 @@ def measure_growth(work: Path, key: str, sizes: Sequence[int]) -> dict[str, Any]
             ended.set()
         found = small.result(), large
     first, last = (sum(one["cpu_seconds"].values()) for one in found)
-    return dict(zip(map(str, sizes), found, strict=True)) | {"growth": round(last / first, 1)}
+    in_user_mode = (last - found[1]["system_seconds"]) / (first - found[0]["system_seconds"])
+    growth = {"growth": round(last / first, 1), "user_growth": round(in_user_mode, 1)}
+    return dict(zip(map(str, sizes), found, strict=True)) | growth
 
 
 def write_rates(figures: dict[str, Any]) -> None:

@@ -1,4 +1,4 @@
-"""Concatenate and sort Arrow tables in which a column may exceed 2 GiB.
+"""Concatenate, sort and convert Arrow tables in which a column may exceed 2 GiB.
 
 Arrow's `binary` and `string` types have 32-bit offsets. `take` and `sort_by` first join a column's
 chunks, and fail if those offsets overflow. Here, such a column gets the matching type with 64-bit offsets, on
@@ -10,6 +10,7 @@ from __future__ import annotations
 from collections.abc import Iterable
 
 import numpy as np
+import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
@@ -34,6 +35,17 @@ def merge_sorted(tables: Iterable[pa.Table], *keys: str) -> pa.Table:
                 pa.default_memory_pool().release_unused()
     fields = [field.with_type(column.type) for field, column in zip(schema, columns, strict=True)]
     return pa.Table.from_arrays(columns, schema=pa.schema(fields, schema.metadata))
+
+
+def convert_to_matrix(column: pa.Array | pa.ChunkedArray, width: int) -> npt.NDArray[np.uint8]:
+    """Convert a binary column whose values all have `width` bytes to an array [N, width]."""
+    if not len(column):
+        return np.empty((0, width), np.uint8)
+    fixed = column.cast(pa.binary(width))
+    if isinstance(fixed, pa.ChunkedArray):
+        fixed = fixed.chunk(0) if fixed.num_chunks == 1 else pa.concat_arrays(fixed.chunks)
+    data = np.frombuffer(fixed.buffers()[1], np.uint8, len(fixed) * width, fixed.offset * width)
+    return data.reshape(-1, width)
 
 
 def _concatenate(tables: list[pa.Table]) -> pa.Table:

@@ -13,6 +13,7 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
+import pyarrow.parquet as pq
 
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import BASE_FIELDS, PLUGIN_FAILED, SOURCE_CHANGED
@@ -44,14 +45,19 @@ def read_catalogue(folder: str) -> pa.Table:
 
 def kept_rows(catalogue: pa.Table) -> pa.Table:
     """Return the rows of a catalogue whose status is `kept`."""
-    return catalogue.filter(pc.equal(catalogue["status"], "kept"))
+    is_kept = pc.equal(catalogue["status"], "kept")
+    return catalogue if pc.all(is_kept).as_py() else catalogue.filter(is_kept)
 
 
 def rejected_before(folder: str) -> pa.Table:
     """Read the rows that a finished stage or any earlier stage did not keep, with a column `stage`."""
     manifest = read_manifest(folder)
-    catalogue = read_catalogue(folder)
-    own = with_stage(catalogue.filter(pc.not_equal(catalogue["status"], "kept")), manifest.asset)
+    with storage.open_input(storage.join(folder, CATALOGUE)) as stream:
+        file = pq.ParquetFile(stream)
+        # Few rows are rejected, so the others are dropped batch by batch and never fill the memory.
+        batches = file.iter_batches(4096, use_threads=False)
+        rows = [one.filter(pc.not_equal(one["status"], "kept")) for one in batches]
+        own = with_stage(pa.Table.from_batches(rows, file.schema_arrow).combine_chunks(), manifest.asset)
     if EARLIER not in manifest.paths(".parquet"):
         return own
     earlier = read_table(storage.join(folder, EARLIER))

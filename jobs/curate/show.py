@@ -24,7 +24,6 @@ from nextscale.jobs.common.charts.previews import load_preview
 from nextscale.jobs.common.charts.sheets import contact_sheet
 from nextscale.jobs.common.formats.curated_tars import Media
 from nextscale.jobs.common.formats.tar_reader import CuratedTar
-from nextscale.jobs.curate.catalogue import kept_rows
 
 Row = dict[str, Any]
 
@@ -126,7 +125,9 @@ def by_reason(catalogue: pa.Table, most: int) -> dict[str, list[Row]]:
 
     Outcomes without rows are left out.
     """
-    found = {"kept": sample(kept_rows(catalogue), most)}
+    kept = pc.indices_nonzero(pc.equal(catalogue["status"], "kept"))
+    chosen = kept.take(_draw_lots(catalogue["source"].take(kept), most))
+    found = {"kept": catalogue.take(chosen).to_pylist()}
     others = catalogue.filter(pc.not_equal(catalogue["status"], "kept"))
     outcomes = zip(others["status"].to_pylist(), others["reason"].to_pylist(), strict=True)
     for status, reason in sorted(set(outcomes)):
@@ -136,11 +137,16 @@ def by_reason(catalogue: pa.Table, most: int) -> dict[str, list[Row]]:
 
 def sample(rows: pa.Table, most: int) -> list[Row]:
     """Return a reproducible random sample of at most `most` rows, in their original order."""
-    sources = rows["source"].to_pylist()
+    return list(rows.take(_draw_lots(rows["source"], most)).to_pylist())
+
+
+def _draw_lots(names: pa.ChunkedArray, most: int) -> pa.Array:
+    """Return the ascending indices of the `most` names with the lowest hashes."""
+    sources = names.to_pylist()
     lots = heapq.nsmallest(
         most, range(len(sources)), key=lambda n: hashlib.sha256(sources[n].encode()).digest()
     )
-    return list(rows.take(pa.array(sorted(lots), pa.int64())).to_pylist())
+    return pa.array(sorted(lots), pa.int64())
 
 
 def title_of(name: str) -> str:

@@ -13,6 +13,7 @@ import numpy.typing as npt
 import pyarrow as pa
 
 from nextscale.infra.files import storage
+from nextscale.infra.outputs.large_tables import convert_to_matrix
 from nextscale.infra.outputs.manifest import read_manifest, read_table
 
 SUFFIX = ".embeddings.parquet"
@@ -30,13 +31,8 @@ Halves = npt.NDArray[np.float16]
 
 
 def stack_embeddings(column: pa.ChunkedArray, dtype: str = "<f2") -> npt.NDArray[Any]:
-    """Convert a column of stored embeddings, which all have the same width, to a read-only array [N, D]."""
-    if not len(column):
-        return np.empty((0, 0), dtype)
-    size = len(column[0].as_py())
-    rows = column.cast(pa.binary(size)).combine_chunks()
-    data = rows.buffers()[1].slice(rows.offset * size, len(rows) * size)
-    return np.frombuffer(data, dtype).reshape(len(rows), -1)
+    """Convert a column of stored embeddings, which all have the same width, to an array [N, D]."""
+    return convert_to_matrix(column, len(column[0].as_py()) if len(column) else 0).view(dtype)
 
 
 def read_embeddings(folder: str, sources: Sequence[str]) -> Halves:

@@ -27,6 +27,8 @@ import numpy.typing as npt
 import pyarrow as pa
 from PIL import Image
 
+from nextscale.infra.outputs.large_tables import convert_to_matrix
+
 Bytes = npt.NDArray[np.uint8]
 Floats = npt.NDArray[np.float64]
 Ints = npt.NDArray[np.int64]
@@ -71,8 +73,8 @@ class Looks:
     @classmethod
     def of(cls, scores: pa.Table) -> Looks:
         """Read the visual signatures from a table that has the columns in `COLUMNS`."""
-        colours_NC = _as_matrix(scores["colours"], COLOUR_SIDE**2 * 3)
-        luminance_NL = _as_matrix(scores["luminance"], LUMINANCE_SIDE**2)
+        colours_NC = convert_to_matrix(scores["colours"], COLOUR_SIDE**2 * 3)
+        luminance_NL = convert_to_matrix(scores["luminance"], LUMINANCE_SIDE**2)
         return cls(scores["perceptual_hash"].to_numpy(), colours_NC, luminance_NL)
 
     @cached_property
@@ -142,17 +144,6 @@ def mirror_signature(row: Mapping[str, Any]) -> dict[str, Any]:
         "colours": colours_SS3.tobytes(),
         "luminance": luminance_SS.tobytes(),
     }
-
-
-def _as_matrix(column: pa.Array | pa.ChunkedArray, width: int) -> Bytes:
-    """Convert a binary column whose values all have `width` bytes to an array [N, width]."""
-    if not len(column):
-        return np.empty((0, width), np.uint8)
-    fixed = column.cast(pa.binary(width))
-    if isinstance(fixed, pa.ChunkedArray):
-        fixed = fixed.chunk(0) if fixed.num_chunks == 1 else pa.concat_arrays(fixed.chunks)
-    data = np.frombuffer(fixed.buffers()[1], np.uint8, len(fixed) * width, fixed.offset * width)
-    return data.reshape(-1, width)
 
 
 def colour_difference(one_C: Bytes, others_MC: Bytes) -> Floats:

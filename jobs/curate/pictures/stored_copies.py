@@ -15,10 +15,11 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
+from nextscale.infra.outputs.large_tables import convert_to_matrix
 from nextscale.infra.outputs.manifest import read_table
 from nextscale.jobs.curate.pictures.altered_copies import Gallery, is_altered_copy, select_searchable
 from nextscale.jobs.curate.pictures.copy_candidates import compute_distances, list_nearest
-from nextscale.jobs.curate.pictures.looks import COLOUR_SIDE, _as_matrix
+from nextscale.jobs.curate.pictures.looks import COLOUR_SIDE
 
 MAX_DISTANCE, MAX_CANDIDATES = 0.05, 32
 """An image is aligned with at most this many others, which must be within this cosine distance."""
@@ -74,5 +75,5 @@ def _select_near(images: pa.Table, queries: Gallery, colours_M3: npt.NDArray[np.
 
 def _average_middles(images: pa.Table) -> npt.NDArray[np.float64]:
     """Return the mean colour of each image's middle, as [N, 3]."""
-    cells = _as_matrix(images["colours"], 3 * COLOUR_SIDE**2).reshape(-1, COLOUR_SIDE, COLOUR_SIDE, 3)
+    cells = convert_to_matrix(images["colours"], 3 * COLOUR_SIDE**2).reshape(-1, COLOUR_SIDE, COLOUR_SIDE, 3)
     return np.asarray(cells[:, 2:-2, 2:-2].mean(axis=(1, 2)))

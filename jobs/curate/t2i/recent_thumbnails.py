@@ -16,12 +16,12 @@ import numpy as np
 import pyarrow as pa
 
 from nextscale.infra.files import storage
+from nextscale.infra.outputs.large_tables import convert_to_matrix
 from nextscale.infra.outputs.manifest import FileEntry, Output, read_manifest, read_table
 from nextscale.jobs.common.runtime.array_steps import ArraySteps
 from nextscale.jobs.curate.pictures.altered_copies import Gallery, select_searchable
 from nextscale.jobs.curate.pictures.altered_search import embed_gallery, find_originals
 from nextscale.jobs.curate.pictures.copy_candidates import WIDTH
-from nextscale.jobs.curate.pictures.looks import _as_matrix
 
 THUMBNAILS = "data/thumbnails.parquet"
 
@@ -58,7 +58,7 @@ class DropThumbnails:
         """
         if (recent := _read_recent(earlier)) is None:
             return {}
-        stored_ND = _as_matrix(recent["embedding"], WIDTH * _STORED.itemsize).view(_STORED)
+        stored_ND = convert_to_matrix(recent["embedding"], WIDTH * _STORED.itemsize).view(_STORED)
         originals = Gallery(recent["thumbnail"], stored_ND.astype(np.float32))
         left = np.flatnonzero([row not in without for row in self.rows])
         own = Gallery(self.gallery.thumbnails.take(left), self.gallery.embeddings_ND[left])

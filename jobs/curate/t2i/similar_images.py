@@ -16,10 +16,11 @@ import numpy as np
 import pyarrow as pa
 
 from nextscale.infra.files import storage
+from nextscale.infra.outputs.large_tables import convert_to_matrix
 from nextscale.infra.outputs.manifest import FileEntry, Output, read_table
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.pictures.duplicates import SLACK, Halves, _unit, cosine
-from nextscale.jobs.curate.pictures.looks import Bytes, _as_matrix
+from nextscale.jobs.curate.pictures.looks import Bytes
 from nextscale.jobs.curate.t2i.index import embeddings
 from nextscale.jobs.curate.t2i.index.earlier import names_in, open_earlier
 from nextscale.jobs.curate.t2i.index.runs import Arrays, Words
@@ -113,4 +114,4 @@ def find_similar(
 
 
 def _arrays(codes: pa.ChunkedArray, places_N: Words) -> Arrays:
-    return embeddings.arrays(_as_matrix(codes, embeddings.CODE_BYTES), places_N)
+    return embeddings.arrays(convert_to_matrix(codes, embeddings.CODE_BYTES), places_N)

@@ -43,7 +43,7 @@ def run(spec: JobSpec[TextFilterSettings], report: Reporter) -> Manifest:
         for name, rows in by_reason(catalogue, SHEET_TEXTS).items()
     }
     show(output, report, "texts", text_sheet(openings, "Excerpts of kept and rejected texts"))
-    lengths = kept_rows(catalogue)["characters"].to_pylist()
+    lengths = kept_rows(catalogue.select(["status", "characters"]))["characters"].to_pylist()
     if lengths:
         png = histogram(np.asarray(lengths), "Lengths of the kept texts", "characters")
         show(output, report, "lengths", png)

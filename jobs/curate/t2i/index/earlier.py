@@ -18,10 +18,10 @@ import pyarrow.parquet as pq
 from nextscale.infra.files import storage
 from nextscale.infra.files.caches import find_cache_folder
 from nextscale.infra.files.full_disk import scratch_folder
+from nextscale.infra.outputs.large_tables import convert_to_matrix
 from nextscale.infra.outputs.manifest import digest, read_manifest, read_table
 from nextscale.infra.reporter import Reporter
 from nextscale.infra.system.alive import in_turn
-from nextscale.jobs.curate.pictures.looks import _as_matrix
 from nextscale.jobs.curate.t2i.index.rows import Rows, publish_rows, read_rows
 from nextscale.jobs.curate.t2i.index.runs import Arrays, Run, Runs, Words
 
@@ -119,5 +119,7 @@ def _groups(folder: str, kind: np.dtype[Any]) -> Iterator[Rows]:
             rows = np.empty(len(batch), kind)
             for name in names:
                 field, column = kind[name], batch[name]
-                rows[name] = _as_matrix(column, field.itemsize).view(field.base) if field.shape else column
+                rows[name] = (
+                    convert_to_matrix(column, field.itemsize).view(field.base) if field.shape else column
+                )
             yield rows
