@@ -39,7 +39,8 @@ from bench.harness import kept, write_result
 from bench.orchestration.startup import MAIN, _answers
 
 ROOT = Path(__file__).parents[2]
-PHOTOS, TILES, ROWS, IDLE_SECONDS = 300, 10_000, 100_000, 20
+PHOTOS, TILES, IDLE_SECONDS = 300, 10_000, 20
+ROWS = {"status": 100_000, "status_million": 1_000_000}
 
 _DECODE = "import glob, PIL.Image as I\nfor one in glob.glob('photos/*.jpg'): I.open(one).convert('RGB')"
 _LIST = """import sys
@@ -161,8 +162,8 @@ def measure_row(name: str, work: Path, checkout: Path) -> Cost:
         case "add_one":
             shutil.copytree(work / "added", work / "tiles/004", dirs_exist_ok=True)
             return run(nextscale("run", "--select=packs/*"))
-        case "status":
-            run([sys.executable, "-c", _LIST, write_table(work, ROWS)])
+        case "status" | "status_million":
+            run([sys.executable, "-c", _LIST, write_table(work, ROWS[name])])
             return {"first_cpu_seconds": run(nextscale("status"))["cpu_seconds"]} | run(nextscale("status"))
         case "plan":
             run(nextscale("plan", "photos"))
@@ -212,7 +213,7 @@ def main(photos: Path, work: Path, before: Path | None, data_juicer: str | None)
     for checkout in checkouts.values():
         subprocess.run([sys.executable, "-m", "compileall", "-q", "-x", "tests|/\\.", checkout], check=True)
     figures: dict[str, Any] = {}
-    for row in ("curate", "add_one", "status", "plan", "train", "up", "kill"):
+    for row in ("curate", "add_one", *ROWS, "plan", "train", "up", "kill"):
         figures[row] = {
             name: kept(work / "rows", f"{row}-{name}", partial(measure_row, row, work, checkout))
             for name, checkout in checkouts.items()
