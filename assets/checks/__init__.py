@@ -30,12 +30,12 @@ import pyarrow.compute as pc
 from nextscale.infra.files import storage
 from nextscale.infra.files.checked_tars import open_checked_tar
 from nextscale.infra.outputs.catalogue import CATALOGUE, RESTORED
+from nextscale.infra.outputs.large_tables import convert_to_matrix
 from nextscale.infra.outputs.manifest import Manifest, _read_manifests, read_manifest, read_table
 from nextscale.jobs.common.formats.tar_index import RESTORE, DamagedTarError, find_damaged, pack_files
 from nextscale.jobs.common.formats.tar_reader import CuratedTar
 from nextscale.jobs.common.vlm.review import review
 from nextscale.jobs.common.vlm.settings import Asked
-from nextscale.jobs.curate.pictures.embeddings import stack_embeddings
 from nextscale.jobs.curate.pictures.thresholds import with_thresholds
 from nextscale.jobs.curate.rules import Rule, _score_rules, _with_bounds
 from nextscale.jobs.ingest.sources.listings.uncounted_records import (
@@ -448,7 +448,7 @@ def stored_embeddings(folder: str) -> Iterator[tuple[pa.Table, npt.NDArray[np.fl
         sizes = pc.binary_length(table["embedding"])
         for size in sizes.unique():  # Only a damaged file has several.
             rows = table.filter(pc.equal(sizes, size))
-            yield rows, stack_embeddings(rows["embedding"]).astype(np.float32)
+            yield rows, convert_to_matrix(rows["embedding"], size.as_py()).view("<f2").astype(np.float32)
 
 
 DUPLICATES = Check(

@@ -62,7 +62,7 @@ class Origin(BaseModel):
     corrections: dict[str, str] = Field(default={}, exclude_if=lambda hashes: not hashes)
     """The hash of each family's corrections at the time, which the archived recipe does not hold."""
     libraries: dict[str, str] = {}
-    """The versions of the libraries with which the output was last built. Records before 0.9.0 have none."""
+    """The versions of the libraries with which the output was last built. An older record has none."""
 
 
 def origin_of(place: Place, recipe: Recipe, home: str) -> Origin:
