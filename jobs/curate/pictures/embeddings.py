@@ -6,7 +6,6 @@ Shapes: N images, M images in one file, D width of an embedding.
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import Any
 
 import numpy as np
 import numpy.typing as npt
@@ -30,9 +29,9 @@ SCHEMA = pa.schema(
 Halves = npt.NDArray[np.float16]
 
 
-def stack_embeddings(column: pa.ChunkedArray, dtype: str = "<f2") -> npt.NDArray[Any]:
+def stack_embeddings(column: pa.ChunkedArray) -> Halves:
     """Convert a column of stored embeddings, which all have the same width, to an array [N, D]."""
-    return convert_to_matrix(column, len(column[0].as_py()) if len(column) else 0).view(dtype)
+    return convert_to_matrix(column, len(column[0].as_py()) if len(column) else 0).view("<f2")
 
 
 def read_embeddings(folder: str, sources: Sequence[str]) -> Halves:

@@ -25,10 +25,10 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.families import SOURCE_SPECS, families_with_records
 from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec, Resources
+from nextscale.infra.outputs.large_tables import convert_to_matrix
 from nextscale.infra.outputs.manifest import digest, read_table
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.fingerprints.pins import apply_pins, pin
-from nextscale.jobs.curate.pictures.embeddings import stack_embeddings
 from nextscale.jobs.curate.pictures.settings import Embedding, EmbedSettings, TransformersEmbedder
 from nextscale.jobs.curate.pictures.thresholds import ENCODER, OWN
 
@@ -75,7 +75,8 @@ class Embeddings:
             table = read_table(uri, ["source", self.column]).drop_null()
             if not len(table):
                 continue
-            vectors_ND = stack_embeddings(table[self.column], "u1" if self.column == "colours" else "<f2")
+            data = convert_to_matrix(table[self.column], len(table[self.column][0].as_py()))
+            vectors_ND: Matrix = data.view("u1" if self.column == "colours" else "<f2")
             if self.column == "colours":
                 # The last element keeps the brightness, which the normalisation would remove.
                 vectors_ND = np.pad(vectors_ND / 255 - 0.5, ((0, 0), (0, 1)), constant_values=4)
