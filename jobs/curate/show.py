@@ -11,6 +11,7 @@ from collections import Counter
 from collections.abc import Container, Mapping, Sequence
 from typing import Any
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
 from PIL import Image
@@ -125,8 +126,8 @@ def by_reason(catalogue: pa.Table, most: int) -> dict[str, list[Row]]:
 
     Outcomes without rows are left out.
     """
-    kept = pc.indices_nonzero(pc.equal(catalogue["status"], "kept"))
-    chosen = kept.take(_draw_lots(catalogue["source"].take(kept), most))
+    kept = np.flatnonzero(pc.equal(catalogue["status"], "kept"))
+    chosen = kept[_draw_lots(catalogue["source"].take(kept), most).to_numpy()]
     found = {"kept": catalogue.take(chosen).to_pylist()}
     others = catalogue.filter(pc.not_equal(catalogue["status"], "kept"))
     outcomes = zip(others["status"].to_pylist(), others["reason"].to_pylist(), strict=True)
