@@ -298,10 +298,22 @@ def table_bytes(table: pa.Table, group_rows: int | None = None) -> bytes:
     return buffer.getvalue()
 
 
+class DamagedTableError(UserError, pa.ArrowInvalid):  # type: ignore[misc]
+    """A stored Parquet file exists, but cannot be read. A caller that can do without it catches this."""
+
+
 def read_table(uri: str, columns: list[str] | None = None) -> pa.Table:
-    """Read a Parquet file from a local path or an object store, optionally only some of its columns."""
+    """Read a Parquet file from a local path or an object store, optionally only some of its columns.
+
+    Raises:
+        DamagedTableError: the file is not valid Parquet.
+    """
     with storage.open_input(uri) as stream:
-        return _table(pq.ParquetFile(stream), columns)
+        try:
+            return _table(pq.ParquetFile(stream), columns)
+        except pa.ArrowInvalid as error:
+            fix = "Restore it from a backup, or remove its output's folder and run again"
+            raise DamagedTableError("the file is damaged", uri, fix) from error
 
 
 def _table(parquet: pq.ParquetFile, columns: list[str] | None) -> pa.Table:

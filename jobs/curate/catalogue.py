@@ -15,7 +15,6 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
-from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import BASE_FIELDS, PLUGIN_FAILED, SOURCE_CHANGED
 from nextscale.infra.outputs.catalogue import CATALOGUE as CATALOGUE
@@ -40,15 +39,8 @@ CHANGED_OUTCOME = {"status": "errored", "reason": SOURCE_CHANGED, "detail": CHAN
 
 
 def read_catalogue(folder: str) -> pa.Table:
-    """Read the catalogue from the output folder of a finished curation stage.
-
-    Raises:
-        UserError: the file is damaged.
-    """
-    try:
-        return read_table(storage.join(folder, CATALOGUE))
-    except pa.ArrowInvalid as error:
-        raise UserError("its catalogue is damaged", folder, "Remove this folder and run again") from error
+    """Read the catalogue from the output folder of a finished curation stage."""
+    return read_table(storage.join(folder, CATALOGUE))
 
 
 def kept_rows(catalogue: pa.Table) -> pa.Table:
