@@ -298,8 +298,11 @@ def table_bytes(table: pa.Table, group_rows: int | None = None) -> bytes:
     return buffer.getvalue()
 
 
-class DamagedTableError(UserError, pa.ArrowInvalid):  # type: ignore[misc]
-    """A stored Parquet file exists, but cannot be read. A caller that can do without it catches this."""
+class DamagedTableError(UserError, pa.ArrowInvalid):  # type: ignore[misc]  # pyarrow has no type hints.
+    """A stored Parquet file exists, but cannot be read.
+
+    It is an Arrow error too, because callers that can do without the file catch those.
+    """
 
 
 def read_table(uri: str, columns: list[str] | None = None) -> pa.Table:
@@ -311,7 +314,10 @@ def read_table(uri: str, columns: list[str] | None = None) -> pa.Table:
     with storage.open_input(uri) as stream:
         try:
             return _table(pq.ParquetFile(stream), columns)
-        except pa.ArrowInvalid as error:
+        except (pa.ArrowInvalid, OSError) as error:
+            # Arrow reports a damaged page as a plain OSError. A failing disk or store is no reason to delete.
+            if isinstance(error, OSError) and (error.errno or type(error) is not OSError):
+                raise
             fix = "Restore it from a backup, or remove its output's folder and run again"
             raise DamagedTableError("the file is damaged", uri, fix) from error
 
