@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import io
 import math
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import dataclass, field
 from functools import partial
@@ -31,15 +31,16 @@ UNIT_ROWS = 4096
 class ArraySteps:
     """A runner for the steps of one job, which keeps each finished unit in the folder `scratch`.
 
-    Without `scratch`, everything runs in this process. Steps are numbered in the order of their calls, so a
-    job that resumes must make the same calls.
+    Without `scratch`, everything runs in this process. Steps without keys are numbered in the order of their
+    calls, so a job that resumes must make the same calls.
     """
 
     report: Reporter = field(default_factory=SilentReporter)
     scratch: str | None = None
     resources: Resources = field(default_factory=Resources)
-    started: int = field(default=0, init=False)
-    """The number of steps that were given to workers."""
+    cache: str | None = None
+    """The folder in which the job may keep results for later jobs on the same drop."""
+    _numbered: int = field(default=0, init=False)
 
     def compute(
         self,
@@ -49,6 +50,7 @@ class ArraySteps:
         noun: str,
         cost: int = 1,
         max_units: int | None = None,
+        keys: Sequence[bytes] = (),
     ) -> Array:
         """Apply a function to consecutive ranges of `rows` rows, and concatenate the results.
 
@@ -60,6 +62,7 @@ class ArraySteps:
             noun: the name of the rows in progress reports.
             cost: the factor by which ranges are shorter than `UNIT_ROWS`, for rows that take long.
             max_units: the most ranges, for a function that takes less time per row in a longer range.
+            keys: a hash of each row's input. A step needs them if a cache decides which rows it has.
         """
         size = max(1, UNIT_ROWS // cost, math.ceil(rows / (max_units or math.inf)))
         spans = [slice(at, min(at + size, rows)) for at in range(0, max(rows, 1), size)]
@@ -67,9 +70,10 @@ class ArraySteps:
             return np.concatenate([function(take(span)) for span in spans])
         from nextscale.jobs.common.runtime.units import Unit, run_units  # `forget` needs no Ray.
 
-        self.started += 1
+        self._numbered += not keys
+        name = hashlib.sha256(b"".join(keys)).hexdigest()[:32] if keys else self._numbered
         # Raise the version if a step's rows or results change, or an interrupted job would reuse old ones.
-        output = Output(storage.join(self.scratch, f"v3-{self.started}-{rows}"))
+        output = Output(storage.join(self.scratch, f"v4-{name}-{rows}"))
         units = [Unit(f"{one.start}-{one.stop}", take(one), one.stop - one.start) for one in spans]
         work = partial(_publish_part, function, output)
         receipts = run_units(output, units, work, self.report, self.resources, noun=noun)
@@ -83,10 +87,10 @@ class ArraySteps:
 def open_array_steps(spec: JobSpec[Any], report: Reporter) -> Iterator[ArraySteps]:
     """Yield a runner that uses a job's workers, and remove its files once the block has succeeded."""
     scratch = storage.join(spec.output, "steps")
-    steps = ArraySteps(report, scratch, Resources(workers=spec.resources.workers, stage=spec.resources.stage))
-    yield steps
-    if steps.started:
-        storage.remove(scratch)
+    resources = Resources(workers=spec.resources.workers, stage=spec.resources.stage)
+    cache = spec.cache and spec.partition and storage.join(spec.cache, "drops-1", spec.partition)
+    yield ArraySteps(report, scratch, resources, cache)
+    storage.remove(scratch)
 
 
 def _publish_part(function: Callable[[Any], Array], output: Output, unit: Any) -> Receipt:

@@ -8,7 +8,7 @@ has mirrored it back.
 Callers pass small copies, of about 256 pixels a side; each step then takes a few milliseconds. The results
 are deterministic, because OpenCV's RANSAC starts every call from the same seed.
 
-Shapes: H, W pixels; N keypoints. A point is (x, y), in pixels.
+Shapes: H, W pixels; N keypoints; M matches; B bits of a descriptor. A point is (x, y), in pixels.
 """
 
 from __future__ import annotations
@@ -32,6 +32,7 @@ _PATCH = 15
 """The side, in pixels, of the patch that describes a keypoint. ORB's usual 31 is large for small images."""
 
 Pixels = npt.NDArray[np.uint8]
+Rows = npt.NDArray[np.intp]
 
 
 @dataclass(frozen=True)
@@ -66,7 +67,7 @@ def find_features(grey_HW: Pixels) -> Features:
         keypoints, descriptors_N32 = detector.detectAndCompute(grey_HW, None)
         if keypoints:
             # ORB keeps all corners that tie with the last one, and a regular pattern has thousands.
-            points_N2 = np.array([one.pt for one in keypoints[:MAX_KEYPOINTS]], np.float32)
+            points_N2 = np.asarray(cv2.KeyPoint.convert(keypoints[:MAX_KEYPOINTS]), np.float32)
             return Features(points_N2, np.asarray(descriptors_N32[:MAX_KEYPOINTS], np.uint8))
     return Features(np.empty((0, 2), np.float32), np.empty((0, 32), np.uint8))
 
@@ -82,19 +83,32 @@ def estimate_alignment(source: Features, target: Features) -> Alignment | None:
     """
     if min(len(source.points_N2), len(target.points_N2)) < MIN_INLIERS:
         return None
-    matcher = cv2.BFMatcher(cv2.NORM_HAMMING, crossCheck=True)
-    matches = matcher.match(source.descriptors_N32, target.descriptors_N32)
-    if len(matches) < MIN_INLIERS:
+    sources_M, targets_M = match_descriptors(source.descriptors_N32, target.descriptors_N32)
+    if len(sources_M) < MIN_INLIERS:
         return None
     matrix_23, is_inlier_N1 = cv2.estimateAffinePartial2D(
-        source.points_N2[[match.queryIdx for match in matches]],
-        target.points_N2[[match.trainIdx for match in matches]],
+        source.points_N2[sources_M], target.points_N2[targets_M]
     )
     if matrix_23 is None:
         return None
     alignment = Alignment(np.asarray(matrix_23, np.float64), int(np.count_nonzero(is_inlier_N1)))
     is_plausible = alignment.inliers >= MIN_INLIERS and 1 / MAX_SCALE <= alignment.scale <= MAX_SCALE
     return alignment if is_plausible else None
+
+
+def match_descriptors(source_N32: Pixels, target_N32: Pixels) -> tuple[Rows, Rows]:
+    """Return the rows [M] of the descriptors that are each other's nearest by Hamming distance.
+
+    The matches are those of OpenCV's `BFMatcher` with `crossCheck`, which is several times slower. The
+    product of two vectors of signs is an exact integer that falls as their distance grows.
+    """
+    source_NB, target_NB = (
+        np.unpackbits(one, axis=1) * np.float32(2) - 1 for one in (source_N32, target_N32)
+    )
+    products_NN = source_NB @ target_NB.T
+    nearest_N = products_NN.argmax(axis=1)
+    sources_M = np.flatnonzero(products_NN.argmax(axis=0)[nearest_N] == np.arange(len(nearest_N)))
+    return sources_M, nearest_N[sources_M]
 
 
 def warp_image(

@@ -3,29 +3,28 @@
 The search reads only the stored thumbnails. `copy_candidates.py` proposes a few candidates for each image,
 and `is_altered_copy` aligns the image with each of them. The part that both show must then agree everywhere,
 in colour and in detail. Colour variants, other photos of the same subject and images with another word or
-object in them are therefore not copies. `altered_search.py` has the search for large drops.
+object in them are therefore not copies. `altered_search.py` has the search of a whole drop.
 
-Shapes: H W pixels or cells, N images, D width of an embedding, C bytes of 8x8 colours. An axis of length 2
-has an image as it is, and mirrored.
+Shapes: H W pixels or cells, N images, D width of an embedding, C bytes of 8x8 colours.
 """
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from dataclasses import dataclass
 
 import cv2
 import numpy as np
 import pyarrow as pa
 
-from nextscale.jobs.curate.pictures.alignment import Pixels, estimate_alignment, find_features, warp_image
-from nextscale.jobs.curate.pictures.copy_candidates import (
-    WIDTH,
-    Singles,
-    compute_distances,
-    embed_thumbnail,
-    propose_candidates,
+from nextscale.jobs.curate.pictures.alignment import (
+    Alignment,
+    Features,
+    Pixels,
+    estimate_alignment,
+    find_features,
+    warp_image,
 )
+from nextscale.jobs.curate.pictures.copy_candidates import WIDTH, Singles, embed_thumbnail
 from nextscale.jobs.curate.pictures.looks import (
     COLOUR_SIDE,
     LUMINANCE_SIDE,
@@ -63,8 +62,6 @@ _MAX_TURN = np.radians(5)
 _RIM = 3
 """The number of pixels that are left out along the overlap's edges, into which a frame's colour bleeds."""
 
-_BLOCK = 64
-
 
 @dataclass(frozen=True)
 class Gallery:
@@ -100,46 +97,32 @@ def select_searchable(scores: pa.Table) -> list[int]:
     return [row for row, bits in enumerate(scores["entropy"].to_pylist()) if (bits or 0) >= MIN_ENTROPY]
 
 
-def find_copies_within(images: Gallery) -> Iterator[int | None]:
-    """Yield, for each image, the index of an earlier image of which it is an altered copy, or None.
+@dataclass(frozen=True)
+class Enlarged:
+    """An enlarged RGB thumbnail with its keypoints."""
 
-    An image is compared only with earlier images that are no copies, so a series of crops links no images
-    that differ.
+    pixels_HW3: Pixels
+    features: Features
+
+
+def enlarge_thumbnail(pixels_HW3: Pixels, mirrored: bool = False) -> Enlarged:
+    """Enlarge a thumbnail or its mirror image two to four times, and find its keypoints.
+
+    A keypoint needs a patch of 15 pixels around it.
     """
-    is_copy_N = np.zeros(len(images), np.bool_)
-    for start in range(0, len(images), _BLOCK):
-        end = start + _BLOCK
-        block = compute_distances(images.embeddings_ND[start:end], images.embeddings_ND[:end])
-        for index, distances_2N in enumerate(block, start):
-            to_kept_2N = np.where(is_copy_N[:index], np.inf, distances_2N[:, :index])
-            original = _find_original(images, index, images, to_kept_2N)
-            is_copy_N[index] = original is not None
-            yield original
+    factor = float(np.clip(128 / min(pixels_HW3.shape[:2]), 2, 4))
+    source_HW3 = pixels_HW3[:, ::-1] if mirrored else pixels_HW3
+    large_HW3 = np.asarray(cv2.resize(source_HW3, None, None, factor, factor, cv2.INTER_CUBIC), np.uint8)
+    return Enlarged(large_HW3, find_features(_to_grey(large_HW3)))
 
 
-def find_copies_of(originals: Gallery, images: Gallery) -> Iterator[int | None]:
-    """Yield, for each image, the index of an image in `originals` of which it is an altered copy, or None."""
-    for start in range(0, len(images), _BLOCK):
-        block = compute_distances(images.embeddings_ND[start : start + _BLOCK], originals.embeddings_ND)
-        for index, distances_2N in enumerate(block, start):
-            yield _find_original(images, index, originals, distances_2N)
+def is_altered_copy(one: Enlarged, other: Enlarged) -> bool:
+    """Align two thumbnails, and return whether they show the same image where they overlap.
 
-
-def _find_original(images: Gallery, index: int, originals: Gallery, distances_2N: Singles) -> int | None:
-    """Return the nearest candidate in `originals` that aligning confirms for image `index`, or None."""
-    for candidate, mirrored in propose_candidates(distances_2N):
-        if is_altered_copy(images.decode(index), originals.decode(candidate), mirrored):
-            return candidate
-    return None
-
-
-def is_altered_copy(one_HW3: Pixels, other_HW3: Pixels, mirrored: bool) -> bool:
-    """Align two RGB thumbnails, and return whether they show the same image where they overlap.
-
-    If `mirrored` is set, the first thumbnail is mirrored first. Images without texture cannot be aligned,
-    and are never copies.
+    Images without texture cannot be aligned, and are never copies.
     """
-    overlaps = _crop_to_overlap(_enlarge(one_HW3[:, ::-1] if mirrored else one_HW3), _enlarge(other_HW3))
+    alignment = estimate_alignment(one.features, other.features)
+    overlaps = alignment and _crop_to_overlap(one.pixels_HW3, other.pixels_HW3, alignment)
     return overlaps is not None and _have_same_colours(*overlaps) and _have_same_details(*overlaps)
 
 
@@ -157,16 +140,11 @@ def _have_same_details(one_HW3: Pixels, other_HW3: Pixels) -> bool:
     return bool(errors_HW.mean() <= MAX_MEAN_ERROR * detail and worst <= local_limit)
 
 
-def _enlarge(pixels_HW3: Pixels) -> Pixels:
-    """Enlarge a thumbnail two to four times, because keypoints need a patch of 15 pixels around them."""
-    factor = float(np.clip(128 / min(pixels_HW3.shape[:2]), 2, 4))
-    return np.asarray(cv2.resize(pixels_HW3, None, None, factor, factor, cv2.INTER_CUBIC), np.uint8)
-
-
-def _crop_to_overlap(one_HW3: Pixels, other_HW3: Pixels) -> tuple[Pixels, Pixels] | None:
-    """Align two images, and crop both to the part that they share. Return None if they share too little."""
-    alignment = estimate_alignment(find_features(_to_grey(one_HW3)), find_features(_to_grey(other_HW3)))
-    if alignment is None or abs(np.arctan2(alignment.matrix_23[1, 0], alignment.matrix_23[0, 0])) > _MAX_TURN:
+def _crop_to_overlap(
+    one_HW3: Pixels, other_HW3: Pixels, alignment: Alignment
+) -> tuple[Pixels, Pixels] | None:
+    """Crop two aligned images to the part that they share. Return None if they share too little."""
+    if abs(np.arctan2(alignment.matrix_23[1, 0], alignment.matrix_23[0, 0])) > _MAX_TURN:
         return None
     moved_HW3, overlap_HW = warp_image(one_HW3, alignment, (other_HW3.shape[1], other_HW3.shape[0]))
     moved_area = one_HW3.shape[0] * one_HW3.shape[1] * alignment.scale**2

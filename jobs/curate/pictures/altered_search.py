@@ -1,16 +1,18 @@
-"""Search a drop for altered copies: exhaustively if it is small, and otherwise with an index on workers.
+"""Search a drop for altered copies: exhaustively if it is small, and otherwise with an index.
 
 An image's candidates depend on which earlier images are copies, so images are decided in order. Aligning is
 the slow part. Rehearsals therefore guess its results to collect the pairs that matter, and workers align
 those pairs. The last pass aligns any other pair itself, so the guesses never affect the result.
 
-Shapes: N possible originals, M images to decide on, K neighbours, P pairs, D width of an embedding.
+Shapes: N possible originals, M images to decide on, K neighbours, P pairs, D width of an embedding. An axis
+of length 2 has an image as it is, and mirrored.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass, field
+from functools import lru_cache, partial
 
 import cv2
 import numpy as np
@@ -19,97 +21,166 @@ import pyarrow as pa
 
 from nextscale.jobs.common.runtime.array_steps import ArraySteps
 from nextscale.jobs.curate.pictures.altered_copies import (
+    Enlarged,
     Gallery,
     decode_thumbnail,
-    find_copies_of,
-    find_copies_within,
+    enlarge_thumbnail,
     is_altered_copy,
 )
 from nextscale.jobs.curate.pictures.copy_candidates import (
     METRIC,
+    WIDTH,
     compute_distances,
     has_candidates,
     propose_candidates,
 )
-from nextscale.jobs.curate.pictures.neighbour_index import NeighbourIndex, Neighbours, is_worth_indexing
+from nextscale.jobs.curate.pictures.neighbour_index import Ints, NeighbourIndex, Neighbours, is_worth_indexing
+from nextscale.jobs.curate.pictures.thumbnail_cache import ThumbnailCache, hash_thumbnail
 
 Pair = tuple[int, int, bool]
 """The rows of an image and of its candidate, and whether the image has to be mirrored."""
 
+Proposer = Callable[[Ints], Iterable[list[Pair]]]
+"""A function that yields each image's candidates, given the originals [N] of the images decided so far.
+
+The caller fills in that array between two images. It has -1 for an image that is no copy.
+"""
+
+_BLOCK = 64
+_STORED = np.dtype("<i2")
+_IS_COPY = b"\1"
+
 
 def embed_gallery(thumbnails: pa.ChunkedArray, steps: ArraySteps) -> Gallery:
-    """Decode and embed a column of thumbnails, on workers if there are many."""
-    table = pa.table({"thumbnail": thumbnails})  # Ray sends only the sliced rows of a table.
-    embeddings_MD = steps.compute(_embed, lambda span: table[span], len(table), "thumbnails")
-    return Gallery(thumbnails, embeddings_MD.astype(np.float32))
+    """Decode and embed the thumbnails of a column that the cache lacks, on workers if there are many."""
+    cache = ThumbnailCache(steps.cache, "embeddings")
+    keys = [hash_thumbnail(one.as_py()) for one in thumbnails]
+    rows = np.flatnonzero([cache.get(key) is None for key in keys])
+    new_keys = [keys[row] for row in rows]
+    # Ray sends only the sliced rows of a table.
+    table = pa.table({"thumbnail": thumbnails if len(rows) == len(keys) else thumbnails.take(rows)})
+    new_MD = steps.compute(_embed, lambda span: table[span], len(rows), "thumbnails", keys=new_keys)
+    for key, embedding_D in zip(new_keys, new_MD, strict=True):
+        cache.put(key, embedding_D.tobytes())
+    cache.save()
+    embeddings_ND = np.empty((len(keys), WIDTH), np.float32)
+    for row, key in enumerate(keys):
+        embeddings_ND[row] = np.frombuffer(cache.get(key) or b"", _STORED)
+    return Gallery(thumbnails, embeddings_ND)
 
 
-def find_originals(
-    images: Gallery, steps: ArraySteps, earlier: Gallery | None = None
-) -> Iterator[int | None]:
-    """Yield, for each image, the row of the image of which it is an altered copy, or None.
+def find_originals(images: Gallery, steps: ArraySteps, earlier: Gallery | None = None) -> list[int | None]:
+    """Return, for each image, the row of the image of which it is an altered copy, or None.
 
-    The originals are in `earlier` if it is given, or else among the preceding images that are no copies.
+    The originals are in `earlier` if it is given, or else among the preceding images that are no copies. A
+    series of crops therefore links no images that differ.
     """
-    if not is_worth_indexing(len(images)):
-        return find_copies_within(images) if earlier is None else find_copies_of(earlier, images)
     originals = images if earlier is None else earlier
-    index = NeighbourIndex(originals.embeddings_ND.astype(np.int16), METRIC, steps)
-    neighbours = index.find_earlier() if earlier is None else index.find(images.embeddings_ND)
-    search = _Search(images, originals, neighbours)
-    # The second guess suits a large group of copies, which the first rehearsal takes for distinct images.
-    for guess in (False, True):
-        search.rehearse(guess, steps)
-    return search.decide(search.align)
+    propose: Proposer = partial(_propose_from_all, images, originals)
+    if is_worth_indexing(len(images)):
+        index = NeighbourIndex(originals.embeddings_ND.astype(np.int16), METRIC, steps)
+        neighbours = index.find_earlier() if earlier is None else index.find(images.embeddings_ND)
+        propose = partial(_propose_from_neighbours, images, originals, neighbours)
+    if earlier is not None:  # No decision changes the candidates, so they are proposed once.
+        proposed = list(propose(np.full(len(earlier), -1)))
+        propose = lambda _: proposed  # noqa: E731
+    cache = ThumbnailCache(steps.cache, "within-drop" if earlier is None else "across-drops")
+    found = _Search(images, originals, propose, cache).run(steps)
+    cache.save()
+    return found
+
+
+def _propose_from_all(images: Gallery, originals: Gallery, originals_N: Ints) -> Iterator[list[Pair]]:
+    is_within = originals is images
+    for start in range(0, len(images), _BLOCK):
+        end = start + _BLOCK
+        others_ND = originals.embeddings_ND[: end if is_within else None]
+        for row, all_2N in enumerate(compute_distances(images.embeddings_ND[start:end], others_ND), start):
+            distances_2N = np.where(originals_N[:row] < 0, all_2N[:, :row], np.inf) if is_within else all_2N
+            yield [(row, other, mirrored) for other, mirrored in propose_candidates(distances_2N)]
+
+
+def _propose_from_neighbours(
+    images: Gallery, originals: Gallery, neighbours: Neighbours, originals_N: Ints
+) -> Iterator[list[Pair]]:
+    has_candidates_M = has_candidates(1 - neighbours.cosines_MK)
+    for row, rows_K in enumerate(neighbours.rows_MK):
+        if has_candidates_M[row] or originals_N[rows_K].max() >= 0:
+            others_K = neighbours.list_kept(row, originals_N)
+            query_1D, others_KD = images.embeddings_ND[row, None], originals.embeddings_ND[others_K]
+            candidates = propose_candidates(compute_distances(query_1D, others_KD)[0])
+            yield [(row, int(others_K[at]), mirrored) for at, mirrored in candidates]
+        else:
+            yield []
 
 
 @dataclass
 class _Search:
-    """The neighbours of all images, and the results of the alignments so far."""
+    """The candidates of all images, and the results of the alignments so far."""
 
     images: Gallery
     originals: Gallery
-    neighbours: Neighbours
+    propose: Proposer
+    cache: ThumbnailCache
     aligned: dict[Pair, bool] = field(default_factory=dict)
 
-    def decide(self, is_copy: Callable[[Pair], bool]) -> Iterator[int | None]:
-        """Yield each image's original or None, and call `is_copy` for the pairs that are not aligned yet."""
-        originals_N = np.full(len(self.originals), -1)
-        has_candidates_M = has_candidates(1 - self.neighbours.cosines_MK)
-        for row, rows_K in enumerate(self.neighbours.rows_MK):
-            original = None
-            if has_candidates_M[row] or originals_N[rows_K].max() >= 0:
-                pairs = self._propose(row, self.neighbours.list_kept(row, originals_N))
-                copies = (
-                    one for one in pairs if (self.aligned[one] if one in self.aligned else is_copy(one))
-                )
-                original = next((other for _, other, _ in copies), None)
-            if original is not None and self.originals is self.images:
-                originals_N[row] = original
-            yield original
+    def run(self, steps: ArraySteps) -> list[int | None]:
+        """Return each image's original or None."""
+        # The second guess suits a large group of copies, which the first rehearsal takes for distinct images.
+        for guess in (False, True):
+            found, guessed = self._rehearse(guess)
+            if not guessed:
+                return found
+            self._align(guessed, steps)
+        return self._decide(lambda pair: self._align([pair], ArraySteps())[0])
 
-    def rehearse(self, guess: bool, steps: ArraySteps) -> None:
-        """Let workers align the pairs that `decide` needs if every new alignment gives `guess`."""
-        pairs: list[Pair] = []
+    def _rehearse(self, guess: bool) -> tuple[list[int | None], list[Pair]]:
+        """Decide as if every new alignment gave `guess`. Also return the pairs that were guessed."""
+        guessed: list[Pair] = []
 
         def note(pair: Pair) -> bool:
-            pairs.append(pair)
+            guessed.append(pair)
             return guess
 
-        list(self.decide(note))
-        are_copies_P = steps.compute(
-            _align_all, lambda span: list(map(self._read, pairs[span])), len(pairs), "pairs aligned", cost=8
-        )
-        self.aligned.update(zip(pairs, are_copies_P.tolist(), strict=True))
+        return self._decide(note), guessed
 
-    def align(self, pair: Pair) -> bool:
-        """Align a pair in this process, and return whether it is an image and its copy."""
-        return bool(_align_all([self._read(pair)])[0])
+    def _decide(self, is_copy: Callable[[Pair], bool]) -> list[int | None]:
+        """Return each image's original or None, and call `is_copy` for the pairs that are not aligned yet."""
+        originals_N, found = np.full(len(self.originals), -1), list[int | None]()
+        for row, pairs in enumerate(self.propose(originals_N)):
+            copies = (one for one in pairs if (self.aligned[one] if self._recall(one) else is_copy(one)))
+            found.append(original := next((other for _, other, _ in copies), None))
+            if original is not None and self.originals is self.images:
+                originals_N[row] = original
+        return found
 
-    def _propose(self, row: int, others_K: npt.NDArray[np.int64]) -> list[Pair]:
-        query_1D, others_KD = self.images.embeddings_ND[row, None], self.originals.embeddings_ND[others_K]
-        candidates = propose_candidates(compute_distances(query_1D, others_KD)[0])
-        return [(row, int(others_K[at]), mirrored) for at, mirrored in candidates]
+    def _recall(self, pair: Pair) -> bool:
+        """Return whether a pair's result is in `aligned`, after looking for it in the cache."""
+        if pair not in self.aligned and (result := self.cache.get(self._make_key(pair))) is not None:
+            self.aligned[pair] = result == _IS_COPY
+        return pair in self.aligned
+
+    def _align(self, pairs: list[Pair], steps: ArraySteps) -> list[bool]:
+        """Align pairs, and record and return their results in the order of their candidates."""
+        # A few images are the candidates of many, and a work unit finds each image's keypoints only once.
+        pairs = sorted(pairs, key=lambda pair: pair[1])
+        keys = list(map(self._make_key, pairs))
+        are_copies: list[bool] = steps.compute(
+            _align_all,
+            lambda span: list(map(self._read, pairs[span])),
+            len(pairs),
+            "pairs aligned",
+            cost=8,
+            keys=keys,
+        ).tolist()
+        for pair, key, is_copy in zip(pairs, keys, are_copies, strict=True):
+            self.aligned[pair] = is_copy
+            self.cache.put(key, bytes([is_copy]))
+        return are_copies
+
+    def _make_key(self, pair: Pair) -> bytes:
+        one, other, mirrored = self._read(pair)
+        return hash_thumbnail(one) + hash_thumbnail(other) + bytes([mirrored])
 
     def _read(self, pair: Pair) -> tuple[bytes, bytes, bool]:
         row, other, mirrored = pair
@@ -117,10 +188,15 @@ class _Search:
 
 
 def _embed(table: pa.Table) -> npt.NDArray[np.int16]:
-    return Gallery.embed(table["thumbnail"]).embeddings_ND.astype(np.int16)
+    return Gallery.embed(table["thumbnail"]).embeddings_ND.astype(_STORED)
 
 
 def _align_all(pairs: list[tuple[bytes, bytes, bool]]) -> npt.NDArray[np.bool_]:
     cv2.setNumThreads(1)  # The other cores belong to other workers.
-    decoded = ((decode_thumbnail(one), decode_thumbnail(other), mirrored) for one, other, mirrored in pairs)
-    return np.array([is_altered_copy(*pair) for pair in decoded], np.bool_)
+
+    @lru_cache(256)
+    def enlarge(data: bytes, mirrored: bool) -> Enlarged:
+        return enlarge_thumbnail(decode_thumbnail(data), mirrored)
+
+    enlarged = ((enlarge(one, mirrored), enlarge(other, False)) for one, other, mirrored in pairs)
+    return np.array([is_altered_copy(*pair) for pair in enlarged], np.bool_)

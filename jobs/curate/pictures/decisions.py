@@ -11,7 +11,6 @@ from collections.abc import Mapping
 import numpy as np
 import pyarrow as pa
 
-from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.runtime.array_steps import ArraySteps
 from nextscale.jobs.curate.captions import judge_caption
 from nextscale.jobs.curate.catalogue import exact_duplicates, reject, set_column
@@ -69,16 +68,13 @@ def decide(
     return set_column(reject(scores, reasons, details), "duplicate_of", duplicate_of, pa.uint64())
 
 
-def reject_altered_copies(
-    decided: pa.Table, captions: Captions | None, report: Reporter, steps: ArraySteps | None = None
-) -> pa.Table:
+def reject_altered_copies(decided: pa.Table, captions: Captions | None, steps: ArraySteps) -> pa.Table:
     """Reject the kept images that are mirrored, cropped or framed copies of another kept image.
 
     Args:
         decided: the result of `decide`, with the column `thumbnail`.
         captions: the requirements for a usable caption, as in `decide`.
-        report: the receiver of progress updates.
-        steps: the job's workers. Without them, the search runs in this process.
+        steps: the job's workers and cache.
     """
     reasons, details, ids = (decided[name].to_pylist() for name in ("reason", "detail", "sample_id"))
     searchable, usable = set(select_searchable(decided)), with_usable_caption(decided, captions)
@@ -86,11 +82,9 @@ def reject_altered_copies(
     # A frame adds pixels, so `by_worth` alone would prefer the framed copy.
     margins = decided["frame"].to_numpy() + decided["border"].to_numpy()
     rows.sort(key=lambda row: (not usable[row], margins[row] > 0))
-    steps = steps or ArraySteps()
     gallery = embed_gallery(decided["thumbnail"].take(pa.array(rows, pa.int64())), steps)
     duplicate_of, replacements = decided["duplicate_of"].to_pylist(), {}
-    for done, (row, original) in enumerate(zip(rows, find_originals(gallery, steps), strict=True)):
-        report.progress(done, len(rows), "images")
+    for row, original in zip(rows, find_originals(gallery, steps), strict=True):
         if original is not None:
             reasons[row] = "altered_duplicate"
             duplicate_of[row] = replacements[ids[row]] = ids[rows[original]]

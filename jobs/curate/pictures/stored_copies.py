@@ -17,7 +17,12 @@ import pyarrow.compute as pc
 
 from nextscale.infra.outputs.large_tables import convert_to_matrix
 from nextscale.infra.outputs.manifest import read_table
-from nextscale.jobs.curate.pictures.altered_copies import Gallery, is_altered_copy, select_searchable
+from nextscale.jobs.curate.pictures.altered_copies import (
+    Gallery,
+    enlarge_thumbnail,
+    is_altered_copy,
+    select_searchable,
+)
 from nextscale.jobs.curate.pictures.copy_candidates import compute_distances, list_nearest
 from nextscale.jobs.curate.pictures.looks import COLOUR_SIDE
 
@@ -49,7 +54,8 @@ def find_altered_copies(uris: Sequence[str], ids: Collection[int]) -> set[int]:
     for query in range(len(queries)):
         distances_2N = compute_distances(queries.embeddings_ND[query, None], others.embeddings_ND)[0]
         for other, mirrored in list_nearest(distances_2N, MAX_DISTANCE, MAX_CANDIDATES):
-            if is_altered_copy(queries.decode(query), others.decode(other), mirrored):
+            one = enlarge_thumbnail(queries.decode(query), mirrored)
+            if is_altered_copy(one, enlarge_thumbnail(others.decode(other))):
                 found.add(near["sample_id"][other].as_py())
     return found
 

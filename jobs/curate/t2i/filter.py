@@ -37,7 +37,7 @@ def run(spec: JobSpec[FilterSettings], report: Reporter) -> Manifest:
     if wanted.altered_copies:
         catalogue = catalogue.append_column("thumbnail", read_scores(folder, _THUMBNAILS)["thumbnail"])
         with open_array_steps(spec, report) as steps:
-            catalogue = in_order(reject_altered_copies(catalogue, wanted.captions, report, steps), HIDDEN)
+            catalogue = in_order(reject_altered_copies(catalogue, wanted.captions, steps), HIDDEN)
     show_filtered(Output(spec.output), report, catalogue, folder, sorted(wanted.scores))
     kept = kept_rows(catalogue)
     figures = {

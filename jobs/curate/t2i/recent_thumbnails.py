@@ -63,11 +63,10 @@ class DropThumbnails:
         left = np.flatnonzero([row not in without for row in self.rows])
         own = Gallery(self.gallery.thumbnails.take(left), self.gallery.embeddings_ND[left])
         found = {}
-        for done, original in enumerate(find_originals(own, steps, originals)):
-            steps.report.progress(done, len(own), "images")
+        for row, original in zip(left, find_originals(own, steps, originals), strict=True):
             if original is not None:
                 id_, drop = (recent[name][original].as_py() for name in ("sample_id", "drop"))
-                found[self.rows[left[done]]] = id_, drop
+                found[self.rows[row]] = id_, drop
         return found
 
     def publish(self, output: Output, is_useful: pa.Array) -> FileEntry:

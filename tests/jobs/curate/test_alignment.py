@@ -11,6 +11,7 @@ from nextscale.jobs.curate.pictures.alignment import (
     Pixels,
     estimate_alignment,
     find_features,
+    match_descriptors,
     warp_image,
 )
 
@@ -60,3 +61,13 @@ def test_an_image_without_texture_has_no_alignment(shape: tuple[int, int]) -> No
 def test_a_regular_pattern_has_a_bounded_number_of_keypoints() -> None:
     tile_HW = np.pad(np.full((3, 3), 255, np.uint8), 2)
     assert 0 < len(find_features(np.tile(tile_HW, (36, 36))).points_N2) <= MAX_KEYPOINTS
+
+
+@pytest.mark.parametrize("values", [2, 256], ids=["many ties", "few ties"])
+def test_the_matches_are_those_of_opencv(values):
+    rng = np.random.default_rng(values)
+    for _ in range(20):
+        source, target = (rng.integers(0, values, (rng.integers(1, 80), 32), np.uint8) for _ in range(2))
+        matches = cv2.BFMatcher(cv2.NORM_HAMMING, crossCheck=True).match(source, target)
+        expected = [(one.queryIdx, one.trainIdx) for one in matches]
+        assert list(zip(*match_descriptors(source, target), strict=True)) == expected

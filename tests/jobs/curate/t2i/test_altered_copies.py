@@ -17,9 +17,10 @@ from matplotlib.cbook import get_sample_data
 from PIL import Image, ImageDraw, ImageFont, ImageOps
 
 from nextscale.infra.outputs.manifest import read_manifest
-from nextscale.infra.reporter import SilentReporter
+from nextscale.jobs.common.runtime.array_steps import ArraySteps
 from nextscale.jobs.curate.catalogue import read_catalogue
-from nextscale.jobs.curate.pictures import altered_copies
+from nextscale.jobs.curate.pictures import altered_search
+from nextscale.jobs.curate.pictures.altered_copies import enlarge_thumbnail, is_altered_copy
 from nextscale.jobs.curate.pictures.copy_candidates import MAX_CANDIDATES, compute_distances, embed_thumbnail
 from nextscale.jobs.curate.pictures.decisions import decide, reject_altered_copies
 from nextscale.jobs.curate.pictures.measures import SCORES_SCHEMA, measure, score_row
@@ -67,7 +68,7 @@ def curate(images: Sequence[Image.Image], captions: Sequence[str | None] = ()) -
         [score(n, jpeg(one), texts[n]) for n, one in enumerate(images)], SCORES_SCHEMA
     )
     decided = decide(scores, OPEN, Duplicates(), Captions())
-    rows = reject_altered_copies(decided, Captions(), SilentReporter()).to_pylist()
+    rows = reject_altered_copies(decided, Captions(), ArraySteps()).to_pylist()
     kept = {row["sample_id"]: n for n, row in enumerate(rows) if row["status"] == "kept"}
     return [row | {"original": row["duplicate_of"] and kept[row["duplicate_of"]]} for row in rows]
 
@@ -147,8 +148,8 @@ def test_images_that_differ_stay(kind: str) -> None:
 
 def test_a_small_part_of_an_image_is_no_copy() -> None:
     whole = np.asarray(PORTRAIT.resize((82, 96)))
-    assert altered_copies.is_altered_copy(whole, whole[5:80, 5:75], mirrored=False)
-    assert not altered_copies.is_altered_copy(whole, whole[10:65, 15:65], mirrored=False)
+    assert is_altered_copy(*map(enlarge_thumbnail, (whole, whole[5:80, 5:75])))
+    assert not is_altered_copy(*map(enlarge_thumbnail, (whole, whole[10:65, 15:65])))
 
 
 def test_images_without_texture_or_area_are_no_altered_copies() -> None:
@@ -161,12 +162,12 @@ def test_images_without_texture_or_area_are_no_altered_copies() -> None:
 
 def test_each_of_many_similar_images_is_aligned_only_a_few_times(monkeypatch: pytest.MonkeyPatch) -> None:
     calls: list[object] = []
-    monkeypatch.setattr(altered_copies, "is_altered_copy", lambda *pair: calls.append(pair))
+    monkeypatch.setattr(altered_search, "is_altered_copy", lambda *pair: calls.append(pair))
     small = PORTRAIT.reduce(3)
     thumbnails = [measure(grain(small, np.random.default_rng(n)))["thumbnail"] for n in range(30)]
-    gallery = altered_copies.Gallery.embed(pa.chunked_array([thumbnails]))
-    assert list(altered_copies.find_copies_within(gallery)) == [None] * 30
-    assert 29 <= len(calls) <= 29 * MAX_CANDIDATES
+    gallery = altered_search.embed_gallery(pa.chunked_array([thumbnails]), ArraySteps())
+    assert altered_search.find_originals(gallery, ArraySteps()) == [None] * 30
+    assert 29 <= len(calls) <= 29 * (MAX_CANDIDATES + 1)  # The second rehearsal adds at most one pair.
 
 
 def test_distances_mirror_the_query_and_do_not_depend_on_the_batch() -> None:

@@ -11,7 +11,7 @@ from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.runtime import array_steps
 from nextscale.jobs.common.runtime.array_steps import ArraySteps, open_array_steps
 from nextscale.jobs.curate.pictures import neighbour_index
-from nextscale.jobs.curate.pictures.altered_copies import Gallery, find_copies_of, find_copies_within
+from nextscale.jobs.curate.pictures.altered_copies import Gallery
 from nextscale.jobs.curate.pictures.altered_search import embed_gallery, find_originals
 from nextscale.jobs.curate.pictures.duplicates import embedding_duplicates
 from nextscale.jobs.curate.pictures.measures import measure
@@ -74,20 +74,19 @@ def test_equal_and_empty_embeddings(shape, value):
 
 
 @pytest.mark.integration
-def test_altered_copies_within_and_across_drops(thumbnails):
+@pytest.mark.parametrize("max_exhaustive", [0, 100])
+def test_altered_copies_within_and_across_drops(thumbnails, monkeypatch, max_exhaustive):
+    monkeypatch.setattr(neighbour_index, "MAX_EXHAUSTIVE", max_exhaustive)
     images, earlier, later = map(Gallery.embed, (thumbnails, thumbnails[:3], thumbnails[18:25]))
     within = [*[None] * 20, 0, 1, 2, 3, *[0] * 20]
-    assert list(find_originals(images, ArraySteps())) == list(find_copies_within(images)) == within
-    across = [None, None, 0, 1, 2, None, 0]
-    assert (
-        list(find_originals(later, ArraySteps(), earlier)) == list(find_copies_of(earlier, later)) == across
-    )
+    assert find_originals(images, ArraySteps()) == within
+    assert find_originals(later, ArraySteps(), earlier) == [None, None, 0, 1, 2, None, 0]
 
 
 @pytest.mark.usefixtures("ray_session")
 def test_workers_find_the_same_copies_and_resume(thumbnails, tmp_path):
     def search(steps):
-        altered = list(find_originals(embed_gallery(thumbnails[:25], steps), steps))
+        altered = find_originals(embed_gallery(thumbnails[:25], steps), steps)
         return altered, find_semantic_duplicates(plant_duplicates(16), 0.97, steps)
 
     expected = search(ArraySteps())
@@ -102,3 +101,13 @@ def test_workers_find_the_same_copies_and_resume(thumbnails, tmp_path):
         assert search(steps) == expected
         assert intact.stat().st_mtime_ns == written
     assert not any(tmp_path.iterdir())
+
+
+@pytest.mark.usefixtures("ray_session")
+def test_an_interrupted_search_resumes_after_the_cache_has_changed(thumbnails, tmp_path):
+    """Both attempts embed twenty thumbnails on workers, but not the same twenty."""
+    for name, cached in (("first", thumbnails[:5]), ("second", thumbnails[20:25])):
+        embed_gallery(cached, ArraySteps(cache=str(tmp_path / name)))
+        steps = ArraySteps(scratch=str(tmp_path / "steps"), cache=str(tmp_path / name))
+        resumed = embed_gallery(thumbnails[:25], steps)
+    assert np.array_equal(resumed.embeddings_ND, Gallery.embed(thumbnails[:25]).embeddings_ND)
