@@ -84,6 +84,9 @@ class Earlier[T]:
         self._uris, self._load, self._held = list(keys), load, held
         self._loaded: OrderedDict[str, Mapping[int, T]] = OrderedDict()
 
+    def __bool__(self) -> bool:
+        return bool(self._uris)
+
     def get(self, key: int, name: int | None = None) -> T | None:
         """Return the earlier result of the record with this key, or None if there is none.
 

@@ -147,9 +147,9 @@ def _fetch_autoencoder(recipe: Recipe) -> None:
 
 def _check_codebook(recipe: Recipe, settings: CodebookSettings) -> None:
     from nextscale.jobs.plan.estimate.sources import survey
-    from nextscale.jobs.tokenize.tokenizer.fit import autoencoder_config, require_images
+    from nextscale.jobs.tokenize.tokenizer.fit import recall_autoencoder_config, require_images
 
-    config = autoencoder_config(settings.autoencoder, settings.codebook_size)
+    config = recall_autoencoder_config(settings.autoencoder, settings.codebook_size)
     if recipe.sources.t2i is None or recipe.may_leave_out("t2i"):  # The other families have images too.
         return
     try:

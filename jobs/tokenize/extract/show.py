@@ -2,8 +2,11 @@
 
 from __future__ import annotations
 
+import hashlib
+import json
 import math
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from itertools import islice
 from typing import Any
 
@@ -12,11 +15,13 @@ import pyarrow.parquet as pq
 import torch
 from PIL import Image
 
+from nextscale import __version__
 from nextscale.infra.config.inference import PLAIN_INFERENCE
+from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.hardware.machines import count_cores
 from nextscale.infra.outputs.document import ImageSegment
-from nextscale.infra.outputs.manifest import Receipt
+from nextscale.infra.outputs.manifest import Output, Receipt, digest
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.charts.sheets import reconstruction_grid
 from nextscale.jobs.common.formats.schemas import SegmentTokens, from_row
@@ -48,20 +53,35 @@ def decoded_back(
     samples = list(islice(_samples(plan, units, receipts), SAMPLES))
     if not samples or plan.tokenizer is None:
         return {}
-    runner = Runner("cpu", PLAIN_INFERENCE if plan.settings.tokens.device == "cuda" else plan.inference)
-    tokenizer = runner.prepare_tokenizer(load_tokenizer(plan.tokenizer))
     schedules = {schedule.name: schedule for schedule in plan.schedules()}
-    originals = []
+    originals, segments = [], [segment for _, segment in samples]
     for original, segment in samples:
         schedule = schedules[segment.schedule]
         views = plan.settings.tokens.views if segment.other_views else None
         originals.append(first_view(fit_to(original, canvas(schedule, views)), schedule))
+    note = plan.cache and storage.join(plan.cache, "previews-1", _hash_inputs(plan, originals, segments))
+    sheet, psnr = (_find_earlier(note) if note else None) or _decode_sheet(plan, originals, segments)
+    report.picture("decoded_back", plan.output.picture("decoded_back", sheet))
+    if note:
+        way = storage.way(note, plan.output.uri)
+        storage.publish_bytes(note, json.dumps([way, _hash_sheet(sheet, psnr), psnr]).encode())
+    return {"decoded_back": {"pictures": len(samples), "psnr": psnr}}
+
+
+def _decode_sheet(
+    plan: Plan, originals: Sequence[Image.Image], segments: Sequence[SegmentTokens]
+) -> tuple[bytes, float]:
+    """Decode the segments, and return the preview's file and the mean PSNR."""
+    assert plan.tokenizer is not None
+    runner = Runner("cpu", PLAIN_INFERENCE if plan.settings.tokens.device == "cuda" else plan.inference)
+    tokenizer = runner.prepare_tokenizer(load_tokenizer(plan.tokenizer))
+    schedules = {schedule.name: schedule for schedule in plan.schedules()}
 
     def decode_segment(segment: SegmentTokens) -> Image.Image:
         codes_1N = torch.from_numpy(segment.inputs.astype(np.int64))[None]
         return to_images(tokenizer.decode(codes_1N, schedules[segment.schedule]))[0]
 
-    segments, pixels = [segment for _, segment in samples], max(one.width * one.height for one in originals)
+    pixels = max(one.width * one.height for one in originals)
     with computing_on(threads=min(max(2, count_cores()), 1 + MOST_WORKERS)), explain_not_finite():
         if plan.settings.tokens.device == "cpu":
             decoded = list(runner.map_images(decode_segment, segments, pixels))
@@ -69,9 +89,36 @@ def decoded_back(
             decoded = list(map(decode_segment, segments))
     rows = {"from tokens": decoded}
     sheet = reconstruction_grid(originals, rows, title="Images before and after tokenization")
-    report.picture("decoded_back", plan.output.picture("decoded_back", sheet))
     psnr = np.mean([_psnr(*pair) for pair in zip(originals, decoded, strict=True)])
-    return {"decoded_back": {"pictures": len(samples), "psnr": round(float(psnr), 2)}}
+    return sheet, round(float(psnr), 2)
+
+
+def _hash_inputs(plan: Plan, originals: Sequence[Image.Image], segments: Sequence[SegmentTokens]) -> str:
+    """Return a hash of everything that the preview depends on."""
+    images = [
+        [segment.schedule, segment.inputs.tolist(), hashlib.sha256(original.tobytes()).hexdigest()]
+        for original, segment in zip(originals, segments, strict=True)
+    ]
+    settings = [one.model_dump(mode="json") for one in (plan.settings, plan.inference)]
+    return digest([__version__, torch.__version__, plan.tokenizer_hash, settings, images])[:32]
+
+
+def _find_earlier(note: str) -> tuple[bytes, float] | None:
+    """Return the preview and the PSNR of an earlier output with the same samples, unless it has gone.
+
+    Decoding them takes longer than the rest of a small update. The note in the cache only says where that
+    preview is, so that a purge leaves no image behind.
+    """
+    with suppress(ValueError, TypeError, OSError, UserError):
+        way, checksum, psnr = json.loads(storage.find_bytes(note) or b"")
+        uri = Output(storage.follow(note, way)).pictures().get("decoded_back")
+        if uri and _hash_sheet(sheet := storage.read_bytes(uri), psnr) == checksum:
+            return sheet, psnr
+    return None
+
+
+def _hash_sheet(sheet: bytes, psnr: float) -> str:
+    return digest([hashlib.sha256(sheet).hexdigest(), psnr])
 
 
 def _samples(

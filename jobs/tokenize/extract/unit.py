@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from itertools import chain, islice
 
 import pyarrow as pa
 import torch
@@ -86,7 +87,7 @@ def _load_image_encoder(plan: Plan) -> PictureEncoder:
 
 
 class Extractor:
-    """An extraction worker, which loads the tokenizers once and then tokenises one curated tar per call."""
+    """A worker that tokenises one curated tar per call. It loads the tokenizers at most once."""
 
     def __init__(self, plan: Plan, earlier: Earlier[Row] | None = None) -> None:
         self._plan, self._earlier = plan, earlier
@@ -99,11 +100,17 @@ class Extractor:
         """
         output, tar = self._plan.output, unit.payload
         attempts = Attempts(output, unit.name, self._plan.session)
-        encoder, whole, keys = self._load(attempts), Span(0, tar.entry.rows), dict[int, Keys]()
+        whole, keys = Span(0, tar.entry.rows), dict[int, Keys]()
+        # In an update, most workers get only unchanged documents, and need no tokenizer. A retry loads it
+        # first, so that a death while loading is not blamed on the documents.
+        if self._encoder is None and (attempts.died_before or not self._earlier):
+            check_deaths(attempts.deaths_in_a_row("load"), "loading the tokenizers", "tokens.workers")
+            attempts.begin("load")
+            self._load()
         pieces = attempts.work(
             whole,
             Parts(output, unit.name, Piece.to_table, Piece.from_table),
-            lambda span: self._encode(encoder, tar, span, keys),
+            lambda span: self._encode(tar, span, keys),
             lambda span: _refuse_after_crashes(tar, span),
         )
         if len(keys) < tar.entry.rows:  # an earlier attempt did some of the work
@@ -113,7 +120,7 @@ class Extractor:
             }
         return _publish(self._plan, unit, join(pieces), sorted(keys.values()))
 
-    def _encode(self, encoder: Encoder, tar: Tar, span: Span, keys: dict[int, Keys]) -> Piece:
+    def _encode(self, tar: Tar, span: Span, keys: dict[int, Keys]) -> Piece:
         """Encode the documents in a span of a tar, skipping unused ones and reusing earlier tokens.
 
         The `content_key` and the `image_key` of each document are also added to `keys`.
@@ -135,18 +142,18 @@ class Extractor:
                     yield document, dict(media)  # A damaged tar must fail the unit, and not the document.
 
         documents, prefetch = needed(), self._plan.settings.tokens.prefetch
-        if prefetch and encoder.pictures:
-            documents = read_ahead(documents, lambda pair: sum(map(len, pair[1].values())))
-        encoded = encoder.encode(documents, prefetch)
-        others.rows.extend(encoder.replace_texts(*pair) for pair in retexted)
+        first, encoded = list(islice(documents, 1)), Piece()
+        if first or retexted:
+            encoder, documents = self._load(), chain(first, documents)
+            if prefetch and encoder.pictures:
+                documents = read_ahead(documents, lambda pair: sum(map(len, pair[1].values())))
+            encoded = encoder.encode(documents, prefetch)
+            others.rows.extend(encoder.replace_texts(*pair) for pair in retexted)
         count_reused(len(others.rows))
         return join([encoded, others])
 
-    def _load(self, attempts: Attempts) -> Encoder:
-        """Return the encoder, loading it on first use so that worker crashes during loading are counted."""
+    def _load(self) -> Encoder:
         if self._encoder is None:
-            check_deaths(attempts.deaths_in_a_row("load"), "loading the tokenizers", "tokens.workers")
-            attempts.begin("load")
             torch.set_num_threads(1)
             self._encoder = load_encoder(self._plan)
         return self._encoder

@@ -7,17 +7,21 @@ from __future__ import annotations
 
 import copy
 import math
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
+from importlib.util import find_spec
 from pathlib import Path
 
 import torch
+from pydantic import TypeAdapter, ValidationError
 from torch import Tensor, nn
 
+from nextscale import __version__
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
+from nextscale.infra.files.caches import read_cached, write_cached
 from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.outputs.catalogue import Counts
-from nextscale.infra.outputs.manifest import Manifest, Output
+from nextscale.infra.outputs.manifest import Manifest, Output, digest
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.media.tensors import computing_on
 from nextscale.jobs.common.models.errors import blame_setting
@@ -33,8 +37,9 @@ from nextscale.jobs.tokenize.tokenizer.latents import cache_latents
 from nextscale.jobs.tokenize.tokenizer.settings import CodebookSettings
 from nextscale.model.scales import ScaleSchedule, nearest
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
-from nextscale.model.tokenizer.autoencoder import CODES, config_for, load_networks
+from nextscale.model.tokenizer.autoencoder import CODES, config_for, find_file, load_networks
 from nextscale.model.tokenizer.codebook import _fit_damped
+from nextscale.model.tokenizer.config import CONFIG_FILE
 
 LEAST_VECTORS, ENOUGH_VECTORS = 3, 40
 """The minimum and the desired number of k-means vectors per code. Each image token provides one vector."""
@@ -99,6 +104,26 @@ def autoencoder_config(name: str, codebook_size: int | None) -> TokenizerConfig:
     """
     with blame_autoencoder():
         return config_for(name, codebook_size or CODES)
+
+
+def recall_autoencoder_config(name: str, codebook_size: int | None) -> TokenizerConfig:
+    """Return the result of `autoencoder_config` from the user's cache, for checks and estimates.
+
+    Validating an autoencoder imports diffusers, which takes longer than all other checks of a run.
+
+    Raises:
+        UserError: the autoencoder is unavailable or unsupported.
+    """
+    with blame_autoencoder():
+        file = find_file(name, CONFIG_FILE)  # On the hub, its path names the commit.
+        content = file.read_bytes().hex()
+    key = [__version__, bool(find_spec("diffusers")), name, str(file), content, codebook_size]
+    entry, adapter = f"autoencoders/{digest(key)[:32]}.json", TypeAdapter(TokenizerConfig)
+    with suppress(ValidationError):
+        return adapter.validate_json(read_cached(entry) or "")
+    config = autoencoder_config(name, codebook_size)
+    write_cached(entry, adapter.dump_json(config).decode())
+    return config
 
 
 def sample_size(config: TokenizerConfig, schedule: ScaleSchedule) -> int:

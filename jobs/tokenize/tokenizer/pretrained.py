@@ -22,7 +22,7 @@ from nextscale.jobs.common.models.errors import blame_setting
 from nextscale.jobs.common.models.exported import LORA_CONFIG
 from nextscale.jobs.common.models.load import load_tokenizer, model_folder, published_folder
 from nextscale.jobs.common.models.resolve import Export, resolve
-from nextscale.jobs.tokenize.tokenizer.fit import autoencoder_config, blame_autoencoder
+from nextscale.jobs.tokenize.tokenizer.fit import blame_autoencoder, recall_autoencoder_config
 from nextscale.jobs.tokenize.tokenizer.pretrained_names import ImportSettings, is_file, part_name
 from nextscale.jobs.tokenize.tokenizer.settings import Tokenizer
 from nextscale.jobs.tokenize.tokenizer.sizes import sized_preset
@@ -65,7 +65,7 @@ def config_of(tokenizer: Tokenizer, part: Literal["joint", "decoder"] = "joint")
         UserError: the preset is unknown, or the pretrained tokenizer is unavailable or unsupported.
     """
     if tokenizer.pretrained is None and tokenizer.autoencoder:
-        return autoencoder_config(tokenizer.autoencoder, tokenizer.codebook_size)
+        return recall_autoencoder_config(tokenizer.autoencoder, tokenizer.codebook_size)
     if tokenizer.pretrained is None:
         config = sized_preset(tokenizer)
         if tokenizer.joint is None:

@@ -119,6 +119,7 @@ def extract(
     prefetch: int = 4,
     report: Reporter | None = None,
     read_again: bool = False,
+    cache: Path | None = None,
     **correction: Any,
 ) -> Manifest:
     """Run the extraction job."""
@@ -134,6 +135,7 @@ def extract(
         fingerprint="f",
         inputs={"t2i/captioned": folders} | ({"tokenizer/joint": [tokenizer]} if tokenizer else {}),
         output=str(output),
+        cache=cache and str(cache),
         settings=settings,
         resources=Resources(workers=workers),
     )

@@ -11,6 +11,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 from tests.forked_workers import kill_group, warm_python
@@ -25,8 +26,10 @@ from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import Manifest, Output, find_manifest, read_table
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.runtime.attempts import Attempts, Span
+from nextscale.jobs.tokenize.extract import unit as extract_unit
 from nextscale.jobs.tokenize.extract.encode import Encoder
 from nextscale.jobs.tokenize.extract.plan import Plan, tar_units
+from nextscale.jobs.tokenize.extract.reuse import earlier_tokens
 from nextscale.jobs.tokenize.extract.settings import TokensSettings
 from nextscale.jobs.tokenize.extract.unit import Extractor
 from nextscale.model.text import Markers, TextTokenizer
@@ -72,8 +75,8 @@ class Touchy:
 class TouchyExtractor(Extractor):
     """An extractor that some documents kill."""
 
-    def _load(self, attempts: Attempts) -> Encoder:
-        encoder = super()._load(attempts)
+    def _load(self) -> Encoder:
+        encoder = super()._load()
         return encoder if isinstance(encoder.text, Touchy) else replace(encoder, text=Touchy(encoder.text))
 
 
@@ -266,3 +269,27 @@ def test_deaths_that_no_document_is_to_blame_for_end_the_run(
         ledger.begin(doing)
     with pytest.raises(UserError, match=f"10 workers died while {said}"):
         Extractor(again)(unit)
+
+
+def test_an_update_loads_the_tokenizers_only_for_a_new_document_or_after_a_death(
+    tokenizer, tmp_path, monkeypatch
+):
+    documents = [of_family("t2i", number) for number in range(3)]
+    curated = publish(tmp_path / "curated", {"a": documents[:2]})
+    extract(curated, tokenizer, tmp_path / "first")
+    monkeypatch.setattr(extract_unit, "load_encoder", load := Mock(wraps=extract_unit.load_encoder))
+
+    def update(name, curated, deaths=0):
+        load.reset_mock()
+        plan = Plan(Output(str(tmp_path / name)), tokenizer, "hash", SETTINGS, 0, "session")
+        for _ in range(deaths):
+            Attempts(plan.output, "a", "session").begin(Span(0, 2))
+        Extractor(plan, earlier_tokens([str(tmp_path / "first")]))(*tar_units([curated]))
+        return healthy(tmp_path / name, "a"), load.call_count
+
+    rows = healthy(tmp_path / "first", "a")
+    assert update("unchanged", curated) == (rows, 0)
+    assert update("retried", curated, deaths=1) == (rows, 1)
+    more_rows, loads = update("grown", publish(tmp_path / "more", {"a": documents}))
+    assert (len(more_rows), loads) == (3, 1)
+    assert all(row in more_rows for row in rows)

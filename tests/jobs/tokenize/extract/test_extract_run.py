@@ -28,6 +28,7 @@ from nextscale.jobs.common.formats.schemas import (
 from nextscale.jobs.common.formats.tar_index import index_files, unpack_files
 from nextscale.jobs.common.formats.token_readers import DocumentReader, read_on
 from nextscale.jobs.common.runtime.attempts import Span
+from nextscale.jobs.tokenize.extract import show
 from nextscale.jobs.tokenize.extract.plan import Plan, iter_span, shortened, tar_units
 from nextscale.jobs.tokenize.extract.unit import load_encoder
 from nextscale.jobs.tokenize.tokenizer.settings import Level
@@ -316,3 +317,31 @@ def test_a_level_uses_the_first_frames_of_a_video(most: int | None, left: int) -
     assert shortened(video, most).segments == video.segments[:left]
     dialogue, _ = of_family("dialogue", 0)
     assert shortened(dialogue, 1) == dialogue
+
+
+def test_the_preview_is_decoded_again_only_if_its_samples_or_its_file_have_changed(
+    captioned, tokenizer, tmp_path, monkeypatch
+):
+    loads, load = [], show.load_tokenizer
+    monkeypatch.setattr(show, "load_tokenizer", lambda folder: loads.append(folder) or load(folder))
+
+    def build(name, curated=captioned):
+        loads.clear()
+        manifest = extract(curated, tokenizer, tmp_path / name, cache=tmp_path / "cache")
+        return manifest.hash, (tmp_path / name / "pictures/decoded_back.png").read_bytes(), len(loads)
+
+    *first, decoded = build("first")
+    assert decoded == 1
+    assert build("second") == (*first, 0)
+    assert build("later-added", publish_captioned(tmp_path / "more", UNITS | {"d": range(14, 16)}))[1:] == (
+        first[1],
+        0,
+    )
+    assert build("first-gone", publish_captioned(tmp_path / "fewer", UNITS | {"a": range(1, 5)}))[2] == 1
+    (tmp_path / "later-added/pictures/decoded_back.png").write_bytes(b"damaged")
+    assert build("after-damage") == (*first, 1)
+    (tmp_path / "after-damage/pictures/decoded_back.png").unlink()
+    assert build("after-purge") == (*first, 1)
+    for note in (tmp_path / "cache/previews-1").iterdir():
+        note.write_text("[")
+    assert build("after-damaged-note") == (*first, 1)
