@@ -11,6 +11,9 @@ CPU time is summed over its process tree, and memory is the peak of that tree's 
 decodes them with Pillow. Data-Juicer, in an environment of its own, applies its filters for size, shape and
 aspect ratio and its perceptual hash, which is less work than ours.
 
+`real` curates all of PHOTOS in the same way, as they are, and then again with one more photo. This includes
+the search for altered copies, which the recipe of `add_one` leaves out.
+
 The floor of `train` is Ray Train with two workers that do nothing. That of `up` is `dagster dev` with one
 empty asset, and that of `plan` imports the class of the recipe's autoencoder from diffusers.
 """
@@ -61,6 +64,7 @@ ray.train.torch.TorchTrainer(
     run_config=ray.train.RunConfig(storage_path=os.path.abspath("home")),
 ).fit()"""
 _AUTOENCODER = "from diffusers import AutoencoderKL"
+_CURATE = "run", "--recipe=folder", "--select=t2i/captioned"
 _TRAIN = "run", "--select=training/finetune"
 
 Cost = dict[str, float]
@@ -131,6 +135,14 @@ def write_inputs(photos: Path, work: Path) -> Cost:
     )
 
 
+def copy_with_captions(photos: Path, folder: Path) -> None:
+    """Copy the photos into one folder, and give each a caption that names its class."""
+    folder.mkdir(exist_ok=True)
+    for file in photos.rglob("*.jpg"):
+        copy = shutil.copyfile(file, folder / f"{file.parent.name}-{file.name}")
+        copy.with_suffix(".txt").write_text(f"A photo of {file.parent.name}.")
+
+
 def write_table(work: Path, rows: int) -> str:
     """Write a folder of copies of the tiles with a table of captions, and return the folder's name."""
     folder = work / f"table-{rows}"
@@ -156,9 +168,9 @@ def measure_row(name: str, work: Path, checkout: Path) -> Cost:
     run = partial(measure, work=work, checkout=checkout)
     match name:
         case "curate":
-            return run(
-                nextscale("run", "--recipe=folder", "--set=sources.t2i.uri=photos", "--select=t2i/captioned")
-            )
+            return run(nextscale(*_CURATE, "--set=sources.t2i.uri=photos"))
+        case "real":
+            return measure_real_photos(work, checkout)
         case "add_one":
             shutil.copytree(work / "added", work / "tiles/004", dirs_exist_ok=True)
             return run(nextscale("run", "--select=packs/*"))
@@ -175,6 +187,16 @@ def measure_row(name: str, work: Path, checkout: Path) -> Cost:
             return run(command, until=lambda: "steps, " in (work / "log").read_text(), kills=True)
     port = find_free_port()
     return run(nextscale("up", f"--port={port}"), until=await_idle(f"http://127.0.0.1:{port}/dagster/"))
+
+
+def measure_real_photos(work: Path, checkout: Path) -> Cost:
+    """Curate the real photos, add one, and return the cost of the second run with the times of the first."""
+    for file in (work / "real").glob("added.*"):
+        file.unlink()
+    first = measure(nextscale(*_CURATE, "--set=sources.t2i.uri=real"), work, checkout)
+    save_tile((Image.open(work / "photos/000.jpg").rotate(90), "A turned photo."), work / "real/added.jpg")
+    second = measure(nextscale("run", "--select=t2i/captioned"), work, checkout)
+    return {f"first_{key}": first[key] for key in ("cpu_seconds", "wall_seconds")} | second
 
 
 def measure_dagster(work: Path) -> Cost:
@@ -209,11 +231,12 @@ def main(photos: Path, work: Path, before: Path | None, data_juicer: str | None)
     """Measure the rows that WORK lacks, and record all of them."""
     work = work.resolve()
     kept(work / "rows", "inputs", partial(write_inputs, photos, work))
+    kept(work / "rows", "real-inputs", partial(copy_with_captions, photos, work / "real"))
     checkouts = ({"before": before.resolve()} if before else {}) | {"after": ROOT}
     for checkout in checkouts.values():
         subprocess.run([sys.executable, "-m", "compileall", "-q", "-x", "tests|/\\.", checkout], check=True)
     figures: dict[str, Any] = {}
-    for row in ("curate", "add_one", *ROWS, "plan", "train", "up", "kill"):
+    for row in ("curate", "real", "add_one", *ROWS, "plan", "train", "up", "kill"):
         figures[row] = {
             name: kept(work / "rows", f"{row}-{name}", partial(measure_row, row, work, checkout))
             for name, checkout in checkouts.items()
