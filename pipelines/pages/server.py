@@ -4,8 +4,8 @@ Usage: `python -m nextscale.pipelines.pages.server PORT`. The home, recipe and t
 environment.
 
 Dagster's application runs inside this server instead of behind a proxy, so that no port reaches it without
-passing the `Guard`. Dagster takes several seconds longer to start than the web UI, and only requests to
-Dagster wait for it.
+passing the `Guard`. Dagster takes several seconds longer to start than the web UI, and as long to load a
+changed recipe. Only requests to Dagster wait for it.
 """
 
 from __future__ import annotations
@@ -39,6 +39,7 @@ from nextscale.pipelines.pages.app import create_app, open_site
 from nextscale.pipelines.pages.common.home_models import read_ahead
 from nextscale.pipelines.pages.common.snapshot import SnapshotCache
 from nextscale.pipelines.pages.dagster_link import add_link_back
+from nextscale.pipelines.pages.dagster_reloads import Reloads
 from nextscale.pipelines.pages.site import DAGSTER
 from nextscale.pipelines.staleness_sensor import name_current_model
 from nextscale.pipelines.workspace.home import resume, take_turn_to_open
@@ -55,14 +56,15 @@ def main(port: int) -> None:
     dagster: Future[ASGIApp] = Future()
     with take_turn_to_open(os.environ["DAGSTER_HOME"]):
         opened = dg.DagsterInstance.get()
+    reloads = Reloads(lambda: workspace.result().reload_code_location(LOCATION))
+
+    def switch_trigger(name: str, on: bool) -> None:
+        reloads.run_afterwards(lambda: switch_instigator(workspace.result(), LOCATION, name, on)).result()
+
     with (
         opened as instance,
-        open_site(
-            resolve_home(),
-            instance,
-            lambda: workspace.result().reload_code_location(LOCATION),
-            lambda name, on: switch_instigator(workspace.result(), LOCATION, name, on),
-        ) as site,
+        closing(reloads),
+        open_site(resolve_home(), instance, reloads.request, switch_trigger) as site,
     ):
         pages = Guard(create_app(site))
         threading.Thread(target=read_ahead, args=(site.home,), daemon=True).start()
@@ -79,6 +81,7 @@ def main(port: int) -> None:
             elif f"{scope['path']}/".startswith(f"{DAGSTER}/"):
                 # Shielded: a visitor who gives up waiting must not cancel the future for all others.
                 chosen = await asyncio.shield(asyncio.wrap_future(dagster))
+                await reloads.wait()
             await chosen(scope, receive, send)
 
         try:

@@ -48,7 +48,7 @@ class Site:
     recounts: Recounts
     commands: Commands
     reload: Callable[[], None]
-    """The callback that makes Dagster reload its code location, and with it the recipe."""
+    """The callback that makes Dagster reload its code location and the recipe. It does not wait for that."""
     read_only: bool = False
     switch_trigger: Callable[[str, bool], None] = refuse_switch
     """The callback that switches a Dagster sensor or schedule on or off, by its name."""
