@@ -15,7 +15,7 @@ from dataclasses import dataclass
 import torch
 from torch import Tensor, nn
 from torch_fidelity.feature_extractor_inceptionv3 import URL_INCEPTION_V3
-from torchmetrics.functional.image import peak_signal_noise_ratio, structural_similarity_index_measure
+from torchmetrics.functional.image import peak_signal_noise_ratio
 from torchmetrics.image.fid import FrechetInceptionDistance, NoTrainInceptionV3
 
 from nextscale.infra.errors import UserError
@@ -36,7 +36,9 @@ PSNR_MOST = 100.0
 """The PSNR in decibels that is reported for identical images, whose true PSNR is infinite."""
 
 SSIM_WINDOW = 11
-"""The side of SSIM's Gaussian window (sigma 1.5), in pixels. SSIM is not computed for smaller images."""
+"""The side of SSIM's Gaussian window, in pixels. SSIM is not computed for smaller images."""
+
+_SSIM_SIGMA, _SSIM_C1, _SSIM_C2 = 1.5, 0.01**2, 0.03**2
 
 _INCEPTION_WHERE = "tokenizer_evaluation.inception"
 _INCEPTION_FIX = "Use a local file with torch-fidelity's Inception weights, or set rfid to false"
@@ -66,9 +68,8 @@ class Figures:
 class ReconstructionMetrics:
     """An accumulator of reconstruction metrics, per group of images (such as a schedule) and overall.
 
-    SSIM comes from torchmetrics, with the true data range of 1.0. TokenFlow passes 2.0 for values in 0..1,
-    which makes the stabilising constants four times as large and inflates SSIM. Its numbers are therefore not
-    comparable.
+    SSIM uses the true data range of 1.0. TokenFlow passes 2.0 for values in 0..1, which makes the stabilising
+    constants four times as large and inflates SSIM. Its numbers are therefore not comparable.
 
     rFID needs at least two images, and is biased upwards below a few thousand, so compare only values for the
     same number of images. It is not computed per group, because a few images say nothing about a
@@ -182,16 +183,33 @@ def psnr(original_BCHW: Tensor, decoded_BCHW: Tensor) -> list[float]:
 def ssim(original_BCHW: Tensor, decoded_BCHW: Tensor) -> list[float]:
     """Return the SSIM of each pair of 8-bit images, or an empty list if they are smaller than SSIM's window.
 
-    The mean is taken over the windows that lie inside the image (Wang et al. 2004). torchmetrics' own mean
-    also includes windows over a mirrored border, which affects small images more than large ones.
+    The mean is taken over the windows that lie inside the image (Wang et al. 2004).
     """
     if min(original_BCHW.shape[2:]) < SSIM_WINDOW:
         return []
-    pair = _to_unit_range(decoded_BCHW), _to_unit_range(original_BCHW)
-    _, map_BCHW = structural_similarity_index_measure(*pair, data_range=1.0, return_full_image=True)
-    border = SSIM_WINDOW // 2
-    means_B = map_BCHW[..., border:-border, border:-border].mean(dim=(1, 2, 3))
-    return [float(mean) for mean in means_B]
+    x_BCHW, y_BCHW = _to_unit_range(original_BCHW), _to_unit_range(decoded_BCHW)
+    mean_x_BCHW, mean_y_BCHW = _average_windows(x_BCHW), _average_windows(y_BCHW)
+    product_BCHW, squares_BCHW = mean_x_BCHW * mean_y_BCHW, mean_x_BCHW**2 + mean_y_BCHW**2
+    covariance_BCHW = _average_windows(x_BCHW * y_BCHW) - product_BCHW
+    variances_BCHW = _average_windows(x_BCHW**2 + y_BCHW**2) - squares_BCHW
+    luminance_BCHW = (2 * product_BCHW + _SSIM_C1) / (squares_BCHW + _SSIM_C1)
+    structure_BCHW = (2 * covariance_BCHW + _SSIM_C2) / (variances_BCHW + _SSIM_C2)
+    return [float(mean) for mean in (luminance_BCHW * structure_BCHW).mean(dim=(1, 2, 3))]
+
+
+def _average_windows(values_BCHW: Tensor) -> Tensor:
+    """Return the Gaussian mean of each of SSIM's windows that lies inside the image.
+
+    The axes are filtered in turn. On a CPU, a square convolution in fp64 takes longer than a small tokenizer.
+    """
+    weights = [math.exp(-(((tap - SSIM_WINDOW // 2) / _SSIM_SIGMA) ** 2) / 2) for tap in range(SSIM_WINDOW)]
+    for dim in (2, 3):
+        size = values_BCHW.shape[dim] - SSIM_WINDOW + 1
+        sums_BCHW = torch.zeros_like(values_BCHW.narrow(dim, 0, size))
+        for tap, weight in enumerate(weights):
+            sums_BCHW.add_(values_BCHW.narrow(dim, tap, size), alpha=weight / sum(weights))
+        values_BCHW = sums_BCHW
+    return values_BCHW
 
 
 def load_judges(

@@ -24,6 +24,7 @@ from nextscale.jobs.tokenize.tokenizer.metrics import (
     Figures,
     ReconstructionMetrics,
     load_inception,
+    ssim,
     to_8_bits,
 )
 
@@ -228,3 +229,16 @@ def test_without_file_cache_and_network_inception_says_what_to_do() -> None:
     with pytest.raises(UserError) as caught:
         load_inception(None)
     assert caught.value.where == "tokenizer_evaluation.inception"
+
+
+@pytest.mark.parametrize("shape", [(11, 11), (40, 23)])
+def test_ssim_is_that_of_torchmetrics_inside_the_image(shape):
+    generator = torch.Generator().manual_seed(0)
+    original = torch.randint(0, 256, (3, 3, *shape), generator=generator, dtype=torch.uint8)
+    decoded = torch.stack([original[0], original[1] // 2, original[2].flip(-1)])
+    _, theirs = structural_similarity_index_measure(
+        decoded.double() / 255, original.double() / 255, data_range=1.0, return_full_image=True
+    )
+    assert ssim(original, decoded) == pytest.approx(
+        theirs[..., 5:-5, 5:-5].mean((1, 2, 3)).tolist(), abs=1e-12
+    )
