@@ -10,6 +10,7 @@ from abc import ABC, abstractmethod
 from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
+from functools import cached_property
 from typing import Any, ClassVar
 
 import pyarrow as pa
@@ -21,6 +22,7 @@ from nextscale.infra.outputs.manifest import FileEntry, Output, Receipt
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.runtime.units import Unit, run_units
 from nextscale.jobs.common.vlm.open import open_vlm
+from nextscale.jobs.common.vlm.question import Vlm
 from nextscale.jobs.common.vlm.settings import Asked, VlmSettings
 from nextscale.jobs.common.vlm.sight_test import require_sight
 from nextscale.jobs.common.vlm.transcript import Transcript
@@ -63,8 +65,12 @@ class VlmWorker[Payload](ABC):
         self, output: Output, vlm: VlmSettings, cache: str | None, inference: Inference | None = None
     ) -> None:
         self._output, self._model = output, vlm
-        self._vlm = open_vlm(vlm, cache, inference)
-        self._cache, self._is_tested = cache, False
+        self._cache, self._inference, self._is_tested = cache, inference, False
+
+    @cached_property
+    def _vlm(self) -> Vlm:
+        """The VLM, which is opened on first use, because a local one imports torch and transformers."""
+        return open_vlm(self._model, self._cache, self._inference)
 
     def _test_sight(self, by_default: bool) -> None:
         """Run `require_sight` once per worker, if `vlm.test_sight` or else `by_default` asks for it."""
@@ -113,7 +119,9 @@ def run_vlm_units[Payload](
         UserError: a model is not available.
     """
     output, records = open_output(spec, report), sum(unit.size for unit in units) if asked is None else asked
-    resources = limit_workers_to_memory(spec.resources, *models, records=records) if units else spec.resources
+    resources = (
+        limit_workers_to_memory(spec.resources, *models, records=records) if records else spec.resources
+    )
     receipts = run_units(
         output,
         units,
@@ -122,7 +130,7 @@ def run_vlm_units[Payload](
         resources,
         arguments=(output, *arguments),
         noun=noun,
-        worker_bytes=count_worker_bytes(*models) if units else 0,
+        worker_bytes=count_worker_bytes(*models) if records else 0,
     )
     files = [file for receipt in receipts for file in receipt.files]
     usages, counters = [], Counter[str]()

@@ -52,7 +52,7 @@ def limit_workers_to_memory(
     if resources.workers or resources.gpus or (resources.gpus is None and cluster.get("GPU")):
         return resources
     workers = max(1, int(min(capacity("CPU") / local.threads, cluster.get("memory", 0) / each)))
-    # With 0 records, no worker loads the model. With several drops, the limit is for all of them together.
+    # With several drops, the limit is for all of them together.
     if records and not resources.stage:
         workers = min(workers, math.ceil(records / local.batch_size))
     return resources.model_copy(update={"workers": workers})

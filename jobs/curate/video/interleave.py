@@ -139,7 +139,7 @@ class Interleaver(VlmWorker[ShardRows]):
         described: Container[int] | None = None,
         earlier: Earlier[tuple[Document, Media]] | None = None,
     ) -> None:
-        """Connect to the VLM.
+        """Set up the worker without opening the VLM.
 
         Args:
             described: the ids of the clips to ask about, or None for all.
@@ -162,9 +162,8 @@ class Interleaver(VlmWorker[ShardRows]):
         is_described = [self._described is None or row["sample_id"] in self._described for row, _ in shown]
         if any(is_described):
             self._test_sight(self._settings.check_texts)
-        replies = transcript.ask(
-            self._vlm, self._settings.vlm, chain.from_iterable(compress(asked, is_described))
-        )
+        vlm = self._vlm if any(is_described) else SourceVlm()
+        replies = transcript.ask(vlm, self._settings.vlm, chain.from_iterable(compress(asked, is_described)))
         # A table names its clips after their rows, so only the checksum shows which clips share a video.
         is_table = isinstance(part_of(self._settings.source, unit.payload.shard.part), VideoTableSource)
         left, outcomes, documents, useless = iter(replies), [], [], 0

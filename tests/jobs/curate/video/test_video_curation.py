@@ -15,6 +15,7 @@ from PIL import Image
 from support import iter_documents
 
 from nextscale.assets.curate import video
+from nextscale.infra.errors import UserError
 from nextscale.infra.files.storage import list_files
 from nextscale.infra.outputs.document import ImageSegment, TextSegment
 from nextscale.infra.reporter import SilentReporter
@@ -153,6 +154,17 @@ def test_a_run_says_how_many_frames_have_no_text(curate: Curate, tmp_path: Path)
     ((_, media),) = iter_documents(stages["interleaved"].folder)
     said = f"{len(media) - 1} of {len(media)} frames have no text"
     assert len([line for line in log.lines if line.startswith(said)]) == 1
+
+
+def test_a_model_that_gets_no_clip_is_not_opened(curate: Curate, tmp_path: Path) -> None:
+    """The model does not exist, so measuring or opening it would fail."""
+    recipe = recipe_of(SceneVideosSource(count=4, seed=0)).model_dump()
+    recipe["vlm"] = {"kind": "transformers", "model": str(tmp_path / "missing")}
+    recipe["curation"]["video"]["max_asked"] = 0
+    assert curate(Recipe.model_validate(recipe), tmp_path / "none")["interleaved"].manifest.counts.kept
+    recipe["curation"]["video"]["max_asked"] = 1
+    with pytest.raises(UserError, match="missing"):
+        curate(Recipe.model_validate(recipe), tmp_path / "one")
 
 
 def test_drawn_videos_say_truly_what_changes(curate: Curate, tmp_path: Path) -> None:
