@@ -8,7 +8,7 @@ folders `subjects` and `videos` beside PHOTOS are given to `example-data`.
 A command's time is the CPU time of its process tree. A request's time is its wall time, together with the
 page to which it redirects. Forms that only queue a command are left out, apart from the launch form.
 
-The tokenizer's commands and `example-data` do not depend on a home. They get 100 photos or all of PHOTOS, and
+The tokenizer's commands and `example-data` do not depend on a home. They get 20 or 200 photos per class, and
 TokenFlow checkpoints with random weights, of a small size or of the published CLIP model's size. Embedding
 the large home for `search` would take hours on two cores, so only the small home is searched.
 """
@@ -59,8 +59,8 @@ COMMANDS = (
     "example-data data --photos=photos --subjects={subjects} --videos={videos}",
 )
 SEARCHES = "search", "search tulips"
-_FEW_PHOTOS = 20
-"""The number of photos that each class has in the small input."""
+_FEW_PHOTOS, _MANY_PHOTOS = 20, 200
+"""The number of photos that each class has in the small and in the large input."""
 
 
 def time_request(url: str, body: bytes, kind: str = "application/x-www-form-urlencoded") -> float:
@@ -104,7 +104,7 @@ def time_all(photos: Path, work: Path, is_small: bool) -> dict[str, Seconds]:
     shutil.copytree(work / "home", folder / "home")
     for kind in filter(Path.is_dir, photos.iterdir()):
         (folder / "photos" / kind.name).mkdir(parents=True)
-        for file in sorted(kind.glob("*.jpg"))[: _FEW_PHOTOS if is_small else None]:
+        for file in sorted(kind.glob("*.jpg"))[: _FEW_PHOTOS if is_small else _MANY_PHOTOS]:
             shutil.copy(file, folder / "photos" / kind.name)
     torch.save({"model": random_weights(SMALL_CLIPB if is_small else CLIPB)}, folder / "checkpoint.pt")
     paths = {name: photos.parent / name for name in ("subjects", "videos")}

@@ -121,8 +121,9 @@ def is_altered_copy(one: Enlarged, other: Enlarged) -> bool:
 
     Images without texture cannot be aligned, and are never copies.
     """
-    alignment = estimate_alignment(one.features, other.features)
-    overlaps = alignment and _crop_to_overlap(one.pixels_HW3, other.pixels_HW3, alignment)
+    if (alignment := estimate_alignment(one.features, other.features)) is None:
+        return False
+    overlaps = _crop_to_overlap(one.pixels_HW3, other.pixels_HW3, alignment)
     return overlaps is not None and _have_same_colours(*overlaps) and _have_same_details(*overlaps)
 
 
