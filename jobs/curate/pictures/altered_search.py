@@ -19,6 +19,7 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 
+from nextscale.infra.system.metering import get_meter
 from nextscale.jobs.common.runtime.array_steps import ArraySteps
 from nextscale.jobs.curate.pictures.altered_copies import (
     Enlarged,
@@ -81,11 +82,10 @@ def find_originals(images: Gallery, steps: ArraySteps, earlier: Gallery | None =
         index = NeighbourIndex(originals.embeddings_ND.astype(np.int16), METRIC, steps)
         neighbours = index.find_earlier() if earlier is None else index.find(images.embeddings_ND)
         propose = partial(_propose_from_neighbours, images, originals, neighbours)
-    if earlier is not None:  # No decision changes the candidates, so they are proposed once.
-        proposed = list(propose(np.full(len(earlier), -1)))
-        propose = lambda _: proposed  # noqa: E731
+    # Across drops, no decision changes the candidates, so they are proposed once.
+    fixed = None if earlier is None else list(propose(np.full(len(earlier), -1)))
     cache = ThumbnailCache(steps.cache, "within-drop" if earlier is None else "across-drops")
-    found = _Search(images, originals, propose, cache).run(steps)
+    found = _Search(images, originals, lambda originals_N: fixed or propose(originals_N), cache).run(steps)
     cache.save()
     return found
 
@@ -158,6 +158,7 @@ class _Search:
         """Return whether a pair's result is in `aligned`, after looking for it in the cache."""
         if pair not in self.aligned and (result := self.cache.get(self._make_key(pair))) is not None:
             self.aligned[pair] = result == _IS_COPY
+            get_meter().is_partial = True  # `plan` must not take this run's speed for that of new images.
         return pair in self.aligned
 
     def _align(self, pairs: list[Pair], steps: ArraySteps) -> list[bool]:

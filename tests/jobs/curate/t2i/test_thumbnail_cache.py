@@ -7,6 +7,7 @@ import pytest
 from curate.t2i.test_altered_copies import COPIES, PORTRAIT, scene
 from PIL import ImageOps
 
+from nextscale.infra.system.metering import metering
 from nextscale.jobs.common.runtime.array_steps import ArraySteps
 from nextscale.jobs.curate.pictures import altered_copies, altered_search, thumbnail_cache
 from nextscale.jobs.curate.pictures.altered_search import embed_gallery, find_originals
@@ -78,3 +79,10 @@ def test_the_files_lose_the_images_that_have_gone(thumbnails, search):
     search(thumbnails[:2])
     search(thumbnails[1:3])
     assert search(thumbnails[:3])[1] == 1
+
+
+def test_a_search_that_reuses_alignments_is_not_measured_as_a_whole_one(thumbnails, search):
+    for is_partial in (False, True):
+        with metering() as meter:
+            search(thumbnails)
+        assert meter.is_partial == is_partial
