@@ -1,10 +1,10 @@
 """Measure the CPU time and the recall of the searches for altered and semantic copies within a drop.
 
-    python -m bench.curation.copy_search DATA PHOTOS WORK
+    python -m bench.curation.copy_search DATA PHOTOS WORK --before CHECKOUT
 
 DATA is the scorecard's folder, and PHOTOS has the photos to cut into tiles; see `bench.data.copies_data`.
 Each search runs in a new process with one thread, which also does the workers' units.
-Up to 20,000 images, each search is also run exhaustively. WORK keeps the data and each finished search.
+CHECKOUT is a release with the exhaustive searches. WORK keeps the data and each finished search.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from bench.data.copies_data import EMBEDDED, IMAGES, prepare
 from bench.harness import kept, write_result
 from bench.scorecard.copies import Case, Result, count_result
 
+ROOT = Path(__file__).parents[2]
 SEARCHES = {
     "0.95": (2_000, 20_000, IMAGES),
     "0.9": (20_000,),
@@ -36,13 +37,13 @@ SEARCHES = {
 rest grows. It counts all pairs, but aligns only those with one of the scorecard's cases.
 """
 
-MAX_EXHAUSTIVE = 20_000
+MAX_BEFORE = 20_000
 
 
-def run_search(work: Path, search: str, images: int, method: str) -> Any:
-    """Run one search, and return its CPU seconds, pairs (copy, original) and counts."""
-    command = [sys.executable, "-m", "bench.peers.copy_search", str(work), search, str(images), method]
-    environment = os.environ | {"OMP_NUM_THREADS": "1"}
+def run_search(checkout: Path, work: Path, search: str, images: int) -> Any:
+    """Run one search with a checkout, and return its CPU seconds, pairs (copy, original) and counts."""
+    command = [sys.executable, "-P", str(ROOT / "bench/peers/copy_search.py"), str(work), search, str(images)]
+    environment = os.environ | {"PYTHONPATH": str(checkout / "src"), "OMP_NUM_THREADS": "1"}
     return json.loads(subprocess.run(command, env=environment, stdout=subprocess.PIPE, check=True).stdout)
 
 
@@ -61,32 +62,32 @@ def count_missed(work: Path, min_similarity: float, pairs: list[list[int]]) -> i
     return sum(map(bool, embedding_duplicates(np.load(work / "embeddings.npy")[rows], min_similarity)))
 
 
-def measure(work: Path, search: str, images: int) -> dict[str, Any]:
-    """Run a search as usual and exhaustively, and compare the images that the two reject."""
+def measure(work: Path, before: Path, search: str, images: int) -> dict[str, Any]:
+    """Run a search before and after, and compare the images that the two reject."""
     cases = [Case(**one) for one in json.loads((work / "cases.json").read_bytes())]
     figures: dict[str, Any] = {}
     rejected = {}
-    for name in ("usual", "exhaustive") if images <= MAX_EXHAUSTIVE else ("usual",):
-        run = partial(run_search, work, search, images, name)
+    for name, checkout in ({"after": ROOT} | ({"before": before} if images <= MAX_BEFORE else {})).items():
+        run = partial(run_search, checkout, work, search, images)
         seconds, pairs, counts = kept(work / "searches", f"{name}-{search}-{images}", run)
         rejected[name] = {copy for copy, _ in pairs}
         figures[name] = {"cpu_seconds": round(seconds, 2), "rejected": len(pairs), **counts}
         if search.isalpha() and images >= len(cases):
             counts = score_cases(cases, pairs)
             figures[name] |= {one: counts[one] for one in ("true_positives", "false_positives", "recall")}
-        elif not search.isalpha() and images > MAX_EXHAUSTIVE:
+        elif not search.isalpha() and images > MAX_BEFORE:
             figures[name]["missed"] = count_missed(work, float(search), pairs)
-    if "exhaustive" in rejected:
-        figures["rejected_by_both"] = len(rejected["exhaustive"] & rejected["usual"])
+    if "before" in rejected:
+        figures["rejected_by_both"] = len(rejected["before"] & rejected["after"])
     print(search, images, figures, flush=True)
     return figures
 
 
-def main(data: Path, photos: Path, work: Path) -> None:
+def main(data: Path, photos: Path, work: Path, before: Path) -> None:
     """Prepare the data, run the searches that WORK lacks, and record all of them."""
     prepare(data, photos, work)
     figures = {
-        search: {images: measure(work, search, images) for images in sizes}
+        search: {images: measure(work, before, search, images) for images in sizes}
         for search, sizes in SEARCHES.items()
     }
     write_result("copy-search", figures, ["numpy", "opencv-python-headless"])
@@ -96,4 +97,5 @@ if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
     for folder in ("data", "photos", "work"):
         parser.add_argument(folder, type=Path)
+    parser.add_argument("--before", type=Path, required=True)
     main(**vars(parser.parse_args()))

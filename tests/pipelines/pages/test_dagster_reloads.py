@@ -17,7 +17,7 @@ def test_only_the_users_of_dagster_wait_for_a_reload():
         with pytest.raises(TimeoutError):  # This visitor gives up, which must not affect the others.
             asyncio.run(asyncio.wait_for(reloads.wait(), 0.05))
         may_end.set()
-        asyncio.run(reloads.wait())
+        asyncio.run(asyncio.wait_for(reloads.wait(), 60))
     assert switched.done()
     assert events == ["reloaded", "switched"]
 
@@ -25,5 +25,5 @@ def test_only_the_users_of_dagster_wait_for_a_reload():
 def test_a_failed_reload_is_logged_and_blocks_nobody(caplog):
     with closing(Reloads(lambda: 1 / 0)) as reloads:
         reloads.request()
-        asyncio.run(reloads.wait())
+        asyncio.run(asyncio.wait_for(reloads.wait(), 60))
     assert "ZeroDivisionError" in caplog.text
