@@ -132,6 +132,10 @@ def code_server(instance: dg.DagsterInstance, module: str, location: str, file: 
     from dagster._core.workspace.context import WorkspaceProcessContext
     from dagster._core.workspace.load_target import ModuleTarget, WorkspaceFileTarget
 
+    # Dagster takes the first entry of `sys.path` for the script's folder, and hides it while it imports the
+    # module. With PYTHONSAFEPATH, that entry is the user's, so a useless one has to come first.
+    if paths := os.environ.get("PYTHONPATH"):
+        os.environ["PYTHONPATH"] = os.pathsep.join([os.devnull, paths])
     target = ModuleTarget(
         module_name=module, attribute=None, working_directory=os.getcwd(), location_name=location
     )
