@@ -73,7 +73,7 @@ class ArraySteps:
         self._numbered += not keys
         name = hashlib.sha256(b"".join(keys)).hexdigest()[:32] if keys else self._numbered
         # Raise the version if a step's rows or results change, or an interrupted job would reuse old ones.
-        output = Output(storage.join(self.scratch, f"v4-{name}-{rows}"))
+        output = Output(storage.join(self.scratch, f"v5-{name}-{rows}"))
         units = [Unit(f"{one.start}-{one.stop}", take(one), one.stop - one.start) for one in spans]
         work = partial(_publish_part, function, output)
         receipts = run_units(output, units, work, self.report, self.resources, noun=noun)

@@ -5,12 +5,14 @@ cells. Cells are taken until they have `COMPARED` members, so a query costs as m
 
 A large drop has too many cells to try them all. Its space is divided into *regions* first, each of which has
 a shortlist of the cells near it. Workers get the queries region by region, so that they share their cells.
+Such a drop's regions and cells are chosen by the embeddings' principal components, which takes less time.
+The members of the cells are still compared in all dimensions.
 
 Embeddings are vectors of integers with a length of about `LENGTH`. Their products are exact in single
 precision, and ties go to the lower row. No result therefore depends on threads, workers or the machine.
 
-Shapes: N indexed embeddings, M queries, D their width, C cells, R regions, S shortlisted cells,
-P probed cells, K neighbours.
+Shapes: N indexed embeddings, M queries, D their width, A principal axes, C cells, R regions,
+S shortlisted cells, P probed cells, K neighbours.
 """
 
 from __future__ import annotations
@@ -24,6 +26,7 @@ import numpy as np
 import numpy.typing as npt
 
 from nextscale.jobs.common.runtime.array_steps import ArraySteps
+from nextscale.jobs.curate.pictures.principal_axes import find_principal_axes
 
 Ints = npt.NDArray[np.int64]
 Singles = npt.NDArray[np.float32]
@@ -43,10 +46,14 @@ COMPARED = 4096
 SHORTLIST, CELLS_PER_REGION = 1024, 16
 """The most cells among which a query chooses, and the mean number of cells in a region."""
 
+AXES = 96
+"""The number of principal components by which a large index chooses cells."""
+
 _MAX_UNITS = 32
 """The most work units of a search. A unit reads each cell once, so it needs many queries for each cell."""
 
 _SAMPLES_PER_CELL, _ITERATIONS = 32, 4
+_SAMPLES_FOR_AXES = 4096
 _BLOCK = 128
 _ROW_MASK = (1 << 32) - 1
 _NO_NEIGHBOUR = np.iinfo(np.int64).max
@@ -83,7 +90,8 @@ class NeighbourIndex:
 
     def __init__(self, vectors_ND: Vectors, metric: Metric, steps: ArraySteps) -> None:
         self._vectors_ND, self._metric, self._steps = vectors_ND, metric, steps
-        self._cells = _fit_cells(vectors_ND, metric)
+        self._axes_AD = _fit_axes(vectors_ND, metric) if len(vectors_ND) > SHORTLIST * CELL_SIZE else None
+        self._cells = _fit_cells(vectors_ND, metric, self._axes_AD)
         self._regions_N, cells_NP = self._probe(vectors_ND)
         self._members = {cell: rows[:COMPARED] for cell, rows in _group(cells_NP[:, 0])}
         self._sizes_C = np.bincount(cells_NP[:, 0], minlength=len(self._cells.centres_CD)).astype(np.int32)
@@ -114,14 +122,16 @@ class NeighbourIndex:
 
     def _probe(self, queries_MD: Vectors) -> tuple[Ints, Ints]:
         """Return each query's region [M] and its nearest cells [M, P]."""
+        if self._axes_AD is not None:
+            queries_MD = _project(queries_MD, self._axes_AD)
         regions_M = self._cells.find_regions(queries_MD)
-        find = partial(self._cells.find, min(PROBES, len(self._cells.centres_CD)))
+        find = partial(self._cells.find, min(PROBES, len(self._cells.centres_CD)), SHORTLIST)
         return regions_M, self._compute(find, (queries_MD, regions_M), regions_M, "images indexed")
 
     def _limit(self, cells_MP: Ints) -> Ints:
         """Replace the cells that follow a query's first `COMPARED` members by -1, in place."""
-        # A shortlist may lack a near cell. An eighth more members restore the recall.
-        limit = COMPARED + COMPARED // 8 * (len(self._cells.regions_RD) > 1)
+        # A shortlist may lack a near cell, which a few more members make up for.
+        limit = COMPARED + COMPARED // 16 * (self._axes_AD is not None)
         sizes_MP = self._sizes_C[cells_MP]
         cells_MP[:, 1:][sizes_MP.cumsum(axis=1, dtype=np.int32)[:, :-1] >= limit] = -1
         return cells_MP
@@ -151,7 +161,10 @@ class NeighbourIndex:
 
 @dataclass(frozen=True)
 class _Cells:
-    """The centres of the cells, and the centres of the regions. A small index has one region."""
+    """The centres of the cells, and the centres of the regions. A small index has one region.
+
+    In a large index, the centres and their queries are projections, so D is the number of principal axes.
+    """
 
     centres_CD: Singles
     regions_RD: Singles
@@ -160,10 +173,10 @@ class _Cells:
         """Return the region [M] of each query."""
         return _find_nearest(self.regions_RD, 1, queries_MD)[:, 0]
 
-    def find(self, count: int, part: tuple[Vectors, Ints]) -> Vectors:
+    def find(self, count: int, shortlist: int, part: tuple[Vectors, Ints]) -> Vectors:
         """Return the `count` nearest cells [M, P] of some queries, given the queries and their regions."""
         queries_MD, regions_M = part
-        cells_MP, size = np.empty((len(queries_MD), count), np.int32), min(SHORTLIST, len(self.centres_CD))
+        cells_MP, size = np.empty((len(queries_MD), count), np.int32), min(shortlist, len(self.centres_CD))
         shortlists_RS = np.sort(_find_nearest(self.centres_CD, size, self.regions_RD[np.unique(regions_M)]))
         for cells_S, (_, rows) in zip(shortlists_RS, _group(regions_M), strict=True):
             cells_MP[rows] = cells_S[_find_nearest(self.centres_CD[cells_S], count, queries_MD[rows])]
@@ -189,24 +202,47 @@ def _list_blocks(rows: int) -> list[slice]:
     return [slice(start, start + _BLOCK) for start in range(0, rows, _BLOCK)]
 
 
-def _fit_cells(vectors_ND: Vectors, metric: Metric) -> _Cells:
+def _fit_axes(vectors_ND: Vectors, metric: Metric) -> Singles:
+    """Return principal axes [A, D] of the index's length. They ignore the changes that the metric ignores."""
+    sample_MD = vectors_ND[:: max(1, len(vectors_ND) // _SAMPLES_FOR_AXES)].astype(np.float32)
+    axes_AD = find_principal_axes(np.rint(metric.symmetrise(sample_MD)), AXES)
+    return np.asarray(np.rint(axes_AD * LENGTH), np.float32)
+
+
+def _project(vectors_ND: Vectors, axes_AD: Singles) -> Vectors:
+    """Return the integer coordinates [N, A] of embeddings along the axes."""
+    integers_NA = np.empty((len(vectors_ND), len(axes_AD)), np.int16)
+    for block in _list_blocks(len(vectors_ND)):
+        integers_NA[block] = np.rint(vectors_ND[block].astype(np.float32) @ axes_AD.T / LENGTH)
+    return integers_NA
+
+
+def _fit_cells(vectors_ND: Vectors, metric: Metric, axes_AD: Singles | None) -> _Cells:
     """Run k-means on evenly spaced rows, first for the regions and then for the cells."""
-    sample_MD = vectors_ND[:: max(1, CELL_SIZE // _SAMPLES_PER_CELL)].astype(np.float32)
-    sample_MD = np.rint(metric.symmetrise(sample_MD))
-    centres_CD = sample_MD[:: min(CELL_SIZE, _SAMPLES_PER_CELL)].copy()
-    step = CELLS_PER_REGION if len(centres_CD) > SHORTLIST else len(centres_CD)
-    cells = _Cells(centres_CD, centres_CD[::step].copy())
-    _move_centres(cells.regions_RD, sample_MD, partial(cells.find_regions, sample_MD))
+    # Projections make k-means cheap. Twice the samples and iterations raise the recall.
+    effort = 1 if axes_AD is None else 2
+    step = max(1, CELL_SIZE // (effort * _SAMPLES_PER_CELL))
+    if axes_AD is None:
+        sample_MD = np.rint(metric.symmetrise(vectors_ND[::step].astype(np.float32)))
+        cells_per_region, shortlist = SHORTLIST, SHORTLIST
+    else:
+        sample_MD = _project(vectors_ND[::step], axes_AD)
+        # A sample needs only its nearest cell, so its shortlist can be shorter than a query's.
+        cells_per_region, shortlist = CELLS_PER_REGION, max(1, SHORTLIST // 4)
+    centres_CD = sample_MD[:: CELL_SIZE // step].astype(np.float32)
+    cells = _Cells(centres_CD, centres_CD[::cells_per_region].copy())
+    for _ in range(effort * _ITERATIONS):
+        _move_centres(cells.regions_RD, sample_MD, cells.find_regions(sample_MD))
     part = sample_MD, cells.find_regions(sample_MD)
-    _move_centres(centres_CD, sample_MD, lambda: cells.find(1, part)[:, 0])
+    for _ in range(effort * _ITERATIONS):
+        _move_centres(centres_CD, sample_MD, cells.find(1, shortlist, part)[:, 0])
     return cells
 
 
-def _move_centres(centres_CD: Singles, sample_MD: Singles, assign: Callable[[], Ints]) -> None:
-    """Run the iterations of k-means in place. The centres stay integers."""
-    for _ in range(_ITERATIONS):
-        for cell, rows in _group(assign()):
-            centres_CD[cell] = np.rint(sample_MD[rows].mean(axis=0, dtype=np.float64))
+def _move_centres(centres_CD: Singles, sample_MD: Vectors, nearest_M: Ints) -> None:
+    """Move each centre to the rounded mean of the samples that are nearest to it, in place."""
+    for cell, rows in _group(nearest_M):
+        centres_CD[cell] = np.rint(sample_MD[rows].mean(axis=0, dtype=np.float64))
 
 
 def _find_nearest(centres_CD: Singles, count: int, queries_MD: Vectors) -> Ints:
@@ -218,7 +254,8 @@ def _find_nearest(centres_CD: Singles, count: int, queries_MD: Vectors) -> Ints:
         if count == 1:
             cells_MP[block, 0] = scores_MC.argmax(axis=1)
         else:
-            keys_MC = np.partition(_to_keys(scores_MC, cells_C), count - 1)
+            keys_MC = _to_keys(scores_MC, cells_C)
+            keys_MC.partition(count - 1)
             cells_MP[block] = np.sort(keys_MC[:, :count]) & _ROW_MASK
     return cells_MP
 

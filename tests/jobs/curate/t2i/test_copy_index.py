@@ -13,8 +13,11 @@ from nextscale.jobs.common.runtime.array_steps import ArraySteps, open_array_ste
 from nextscale.jobs.curate.pictures import neighbour_index
 from nextscale.jobs.curate.pictures.altered_copies import Gallery
 from nextscale.jobs.curate.pictures.altered_search import embed_gallery, find_originals
+from nextscale.jobs.curate.pictures.copy_candidates import METRIC
 from nextscale.jobs.curate.pictures.duplicates import embedding_duplicates
 from nextscale.jobs.curate.pictures.measures import measure
+from nextscale.jobs.curate.pictures.neighbour_index import Metric, NeighbourIndex
+from nextscale.jobs.curate.pictures.principal_axes import find_principal_axes
 from nextscale.jobs.curate.pictures.semantic_search import find_semantic_duplicates
 
 
@@ -59,6 +62,45 @@ def test_a_large_index_finds_the_duplicates_within_the_shortlists_of_its_regions
     assert find_semantic_duplicates(vectors_ND, 0.97, ArraySteps()) != embedding_duplicates(vectors_ND, 0.97)
 
 
+def test_a_large_index_chooses_its_cells_along_the_axes_in_which_the_embeddings_vary(monkeypatch):
+    vectors_ND = np.hstack([np.full((400, 40), 0.1, np.float16), plant_duplicates(200)])
+    expected = embedding_duplicates(vectors_ND, 0.97)
+    for name, value in {"CELLS_PER_REGION": 4, "SHORTLIST": 32, "AXES": 16}.items():
+        monkeypatch.setattr(neighbour_index, name, value)
+    assert find_semantic_duplicates(vectors_ND, 0.97, ArraySteps()) == expected
+    monkeypatch.setattr(neighbour_index, "AXES", 1)
+    assert find_semantic_duplicates(vectors_ND, 0.97, ArraySteps()) != expected
+
+
+def test_a_large_index_puts_mirror_images_into_the_cells_of_their_originals(monkeypatch):
+    # The images differ in their edges, because colours alone would identify them.
+    images = [ImageOps.equalize(scene(seed).convert("L")).convert("RGB") for seed in range(24)]
+    files = [measure(one)["thumbnail"] for one in (*images, *map(ImageOps.mirror, images))]
+    originals_ND, mirrored_ND = np.split(Gallery.embed(pa.chunked_array([files])).embeddings_ND, 2)
+    for name, value in {"CELL_SIZE": 1, "CELLS_PER_REGION": 4, "SHORTLIST": 16, "PROBES": 1}.items():
+        monkeypatch.setattr(neighbour_index, name, value)
+
+    def count_found(metric):
+        found = NeighbourIndex(originals_ND, metric, ArraySteps()).find(mirrored_ND)
+        return (found.rows_MK[:, 0] == np.arange(24)).sum()
+
+    assert count_found(METRIC) == 24 > count_found(Metric(METRIC.compare))
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_principal_axes_are_orthonormal_and_keep_as_much_variance_as_eigenvectors(seed):
+    rng = np.random.default_rng(seed)
+    rank, count = rng.integers(1, 64, 2)
+    directions_AD = np.linalg.qr(rng.normal(size=(64, 64)))[0][:rank] / np.arange(1, rank + 1)[:, None]
+    integers_ND = np.rint(100 + 500 * rng.normal(size=(500, rank)) @ directions_AD)
+    integers_ND[:, :8] = 0
+    axes_AD = find_principal_axes(integers_ND, count)
+    assert np.allclose(axes_AD @ axes_AD.T, np.diag(axes_AD.any(axis=1)), atol=1e-4)
+    best = np.linalg.eigvalsh(np.cov(integers_ND.T, bias=True))[-count:].sum()
+    assert (integers_ND @ axes_AD.T).var(axis=0).sum() > 0.995 * best
+    assert np.array_equal(find_principal_axes(rng.permutation(integers_ND), count), axes_AD)
+
+
 def test_the_copies_of_one_image_do_not_hide_another_kept_image():
     angles_N = np.radians([0, 21, *[9] * 20, 12])
     vectors_ND = np.stack([np.cos(angles_N), np.sin(angles_N)], axis=1).astype(np.float16)
@@ -68,7 +110,10 @@ def test_the_copies_of_one_image_do_not_hide_another_kept_image():
 
 @pytest.mark.parametrize("shape", [(0, 0), (1, 4), (40, 4)])
 @pytest.mark.parametrize("value", [0, 1])
-def test_equal_and_empty_embeddings(shape, value):
+@pytest.mark.parametrize("shortlist", [2, 1024])
+def test_equal_and_empty_embeddings(shape, value, shortlist, monkeypatch):
+    for name in ("SHORTLIST", "PROBES"):
+        monkeypatch.setattr(neighbour_index, name, shortlist)
     vectors_ND = np.full(shape, value, np.float16)
     assert find_semantic_duplicates(vectors_ND, 1, ArraySteps()) == embedding_duplicates(vectors_ND, 1)
 
