@@ -61,5 +61,8 @@ def apply_template(verdict: Verdict, settings: Captions) -> Verdict:
 
 def normalise(text: str) -> str:
     """Apply Unicode NFC, remove control characters, and collapse each run of whitespace to one space."""
-    composed = unicodedata.normalize("NFC", text).replace("\ufeff", "")
-    return " ".join(_CONTROLS.sub("", composed).split())
+    composed = unicodedata.normalize("NFC", text)
+    # Most captions need no more work. A printable text has no white space except plain spaces.
+    if composed.isprintable() and "  " not in composed:
+        return composed.strip()
+    return " ".join(_CONTROLS.sub("", composed.replace("\ufeff", "")).split())

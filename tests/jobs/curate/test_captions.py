@@ -39,3 +39,4 @@ def test_normalising_is_stable_and_clean(text: str) -> None:
     assert clean == clean.strip()
     assert not any(unicodedata.category(c) == "Cc" for c in clean)
     assert "  " not in clean
+    assert normalise(f"\t{text}") == clean  # A tab rules out the shortcut for printable texts.
