@@ -16,7 +16,7 @@ from nextscale.jobs.curate.captions import judge_caption
 from nextscale.jobs.curate.catalogue import exact_duplicates, reject, set_column
 from nextscale.jobs.curate.pictures.altered_copies import select_searchable
 from nextscale.jobs.curate.pictures.altered_search import embed_gallery, find_originals
-from nextscale.jobs.curate.pictures.duplicates import near_duplicates
+from nextscale.jobs.curate.pictures.duplicates import near_duplicates, select_paired
 from nextscale.jobs.curate.pictures.looks import Looks
 from nextscale.jobs.curate.pictures.rules import RULES
 from nextscale.jobs.curate.pictures.settings import Captions, Duplicates, Filters
@@ -47,8 +47,14 @@ def decide(
         return exact_duplicates([checksums[row] for row in rows])
 
     def same_look(rows: list[int]) -> list[int | None]:
-        looks = Looks.of(scores.take(pa.array(rows, pa.int64())))
-        return near_duplicates(looks, duplicates.max_distance, duplicates.max_colour_difference)
+        # Few images have a similar hash, so the signatures of the others are not copied.
+        rows_N, found = np.array(rows, np.int64), list[int | None]([None] * len(rows))
+        paired_M = select_paired(scores["perceptual_hash"].take(rows_N).to_numpy(), duplicates.max_distance)
+        looks = Looks.of(scores.take(rows_N[paired_M]))
+        firsts = near_duplicates(looks, duplicates.max_distance, duplicates.max_colour_difference)
+        for number, first in zip(paired_M.tolist(), firsts, strict=True):
+            found[number] = None if first is None else int(paired_M[first])
+        return found
 
     first_of = _find_shared_captions(scores, reasons)
     for row in first_of:

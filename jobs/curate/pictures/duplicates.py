@@ -59,7 +59,7 @@ def near_duplicates(looks: Looks, max_distance: int, max_colour_difference: floa
     flips = _flip_masks(max_distance // BANDS)
     buckets: list[defaultdict[int, list[int]]] = [defaultdict(list) for _ in range(BANDS)]
     found: list[int | None] = [None] * len(looks)
-    rows_M = _select_paired(looks.hashes_N, max_distance)
+    rows_M = select_paired(looks.hashes_N, max_distance)
     hashes = dict(zip(rows_M.tolist(), looks.hashes_N[rows_M].tolist(), strict=True))
     bands = zip(*(band_M.tolist() for band_M in _bands(looks.hashes_N[rows_M])), strict=True)
     for (number, value), keys in zip(hashes.items(), bands, strict=True):
@@ -77,7 +77,7 @@ def near_duplicates(looks: Looks, max_distance: int, max_colour_difference: floa
     return found
 
 
-def _select_paired(hashes_N: Hashes, max_distance: int) -> Ints:
+def select_paired(hashes_N: Hashes, max_distance: int) -> Ints:
     """Return the rows, in order, that may be within `max_distance` bits of another hash.
 
     Two such hashes agree in at least two of `max_distance + 2` blocks of bits. By default those are 32 bits,

@@ -25,6 +25,9 @@ _LSH_RECALL = 0.99
 _BLOCK_VALUES = 1 << 17
 """The number of permuted values up to which several permutations are applied at once, to save calls."""
 
+_BLOCK_ROWS = 4096
+"""The number of signatures that are copied into an array at a time."""
+
 # NumPy guarantees that the values of `RandomState` never change. An odd factor makes a map a permutation.
 _RANDOM = np.random.RandomState(1)
 _FACTORS_P = 2 * _RANDOM.randint(0, 1 << 31, PERMUTATIONS, dtype=np.uint32) + 1
@@ -85,12 +88,13 @@ def _find_shared_buckets(signatures: Sequence[bytes], similarity: float) -> dict
     lengths = range(1, PERMUTATIONS // 2 + 1)
     enough = (r for r in lengths if 1 - (1 - similarity**r) ** (PERMUTATIONS // r) >= _LSH_RECALL)
     length = max(enough, default=1)
-    hashes_NP = np.frombuffer(b"".join(signatures), "<u4").reshape(-1, PERMUTATIONS)
-    bands_NBR = hashes_NP[:, : PERMUTATIONS // length * length].reshape(
-        len(hashes_NP), PERMUTATIONS // length, length
-    )
+    bands = PERMUTATIONS // length
     # A bucket is a 64-bit hash of a band. A collision would only propose a pair, which is then compared.
-    keys_BN = np.einsum("nbr,r->bn", bands_NBR, _BAND_FACTORS[:length], dtype=np.uint64, order="C")
+    keys_BN, factors_R = np.empty((bands, len(signatures)), np.uint64), _BAND_FACTORS[:length]
+    for block in (slice(at, at + _BLOCK_ROWS) for at in range(0, len(signatures), _BLOCK_ROWS)):
+        hashes_NP = np.frombuffer(b"".join(signatures[block]), "<u4").reshape(-1, PERMUTATIONS)
+        bands_NBR = hashes_NP[:, : bands * length].reshape(-1, bands, length)
+        keys_BN[:, block] = np.einsum("nbr,r->bn", bands_NBR, factors_R, dtype=np.uint64)
     shared = defaultdict[int, list[tuple[int, int]]](list)
     for band, keys_N in enumerate(keys_BN):
         rows = find_repeated(keys_N)

@@ -170,3 +170,11 @@ def test_near_duplicates_equal_those_of_a_plain_index(similarity: float, bands: 
     ours = compute_minhashes(np.array(sets, np.uint32).ravel(), np.full(len(sets), 60))
     assert find_near_duplicates(ours, similarity) == expected
     assert find_near_duplicates([], similarity) == []
+
+
+def test_near_duplicates_are_found_far_apart_in_a_large_drop():
+    signatures = [
+        one.tobytes() for one in np.random.default_rng(0).integers(2**32, size=(9000, 128), dtype="<u4")
+    ]
+    found = find_near_duplicates([*signatures, *signatures[::1000]], 0.8)
+    assert found == [None] * 9000 + list(range(0, 9000, 1000))
