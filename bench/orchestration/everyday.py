@@ -2,6 +2,7 @@
 
     git worktree add --detach /tmp/before f9bdae27
     python -m bench.orchestration.everyday PHOTOS WORK [--before /tmp/before] [--data-juicer PYTHON]
+    python -m bench.orchestration.everyday PHOTOS WORK --only-up
 
 PHOTOS is a folder of at least 1,000 JPEG photos, such as TensorFlow's `flower_photos`. WORK keeps the inputs
 and each finished row. Each command runs once with each checkout, in a new process, and with compiled modules.
@@ -21,6 +22,7 @@ empty asset, and that of `plan` imports the class of the recipe's autoencoder fr
 from __future__ import annotations
 
 import argparse
+import json
 import os
 import shutil
 import signal
@@ -28,6 +30,7 @@ import socket
 import subprocess
 import sys
 import time
+import urllib.request
 from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
@@ -216,21 +219,37 @@ def find_free_port() -> int:
         return int(free.getsockname()[1])
 
 
+def require_definitions(url: str) -> None:
+    """Stop the benchmark if the Dagster at an address has failed to load its code, which costs less."""
+    query = "{workspaceOrError {... on Workspace {locationEntries {locationOrLoadError {__typename}}}}}"
+    body, headers = json.dumps({"query": query}).encode(), {"Content-Type": "application/json"}
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
+    with opener.open(urllib.request.Request(f"{url}graphql", body, headers)) as response:
+        (location,) = json.load(response)["data"]["workspaceOrError"]["locationEntries"]
+    assert location["locationOrLoadError"] == {"__typename": "RepositoryLocation"}, location
+
+
 def await_idle(url: str) -> Callable[[], bool]:
-    """Return a function that says whether a server first answered at least `IDLE_SECONDS` ago."""
+    """Return a function that says whether Dagster first answered at least `IDLE_SECONDS` ago."""
     served: list[float] = []
 
     def is_idle() -> bool:
         served.extend([time.monotonic()] * (not served and _answers(url)))
-        return bool(served) and time.monotonic() > served[0] + IDLE_SECONDS
+        if is_over := bool(served) and time.monotonic() > served[0] + IDLE_SECONDS:
+            require_definitions(url)
+        return is_over
 
     return is_idle
 
 
-def main(photos: Path, work: Path, before: Path | None, data_juicer: str | None) -> None:
+def main(photos: Path, work: Path, before: Path | None, data_juicer: str | None, only_up: bool) -> None:
     """Measure the rows that WORK lacks, and record all of them."""
     work = work.resolve()
     kept(work / "rows", "inputs", partial(write_inputs, photos, work))
+    if only_up:
+        costs = {"after": measure_row("up", work, ROOT), "dagster_dev": measure_dagster(work)}
+        write_result("everyday-up", costs, ["dagster"])
+        return
     kept(work / "rows", "real-inputs", partial(copy_with_captions, photos, work / "real"))
     checkouts = ({"before": before.resolve()} if before else {}) | {"after": ROOT}
     for checkout in checkouts.values():
@@ -259,4 +278,5 @@ if __name__ == "__main__":
     parser.add_argument("work", type=Path)
     parser.add_argument("--before", type=Path)
     parser.add_argument("--data-juicer", help="a Python with data_juicer installed")
+    parser.add_argument("--only-up", action="store_true", help="record only the memory of `nextscale up`")
     main(**vars(parser.parse_args()))

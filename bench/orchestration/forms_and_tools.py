@@ -30,7 +30,7 @@ import torch
 from tests.model.tokenizer.tokenflow_weights import CLIPB, SMALL_CLIPB, random_weights
 
 from bench.harness import kept, write_result
-from bench.orchestration.everyday import ROOT, find_free_port, measure, nextscale
+from bench.orchestration.everyday import ROOT, find_free_port, measure, nextscale, require_definitions
 from bench.orchestration.interfaces import SIZES, Seconds, build_home
 from bench.orchestration.startup import _answers
 
@@ -88,7 +88,9 @@ def time_server(folder: Path, command: str, ready: str, visit: Callable[[str], S
 def send_forms(images: Path, site: str) -> Seconds:
     """Send each form once."""
     filled = ((path, {key: one.format(images=images) for key, one in form.items()}) for path, form in FORMS)
-    return {path: time_request(site + path, urlencode(form).encode()) for path, form in filled}
+    seconds = {path: time_request(site + path, urlencode(form).encode()) for path, form in filled}
+    require_definitions(f"{site}/dagster/")
+    return seconds
 
 
 def request_images(site: str) -> Seconds:
