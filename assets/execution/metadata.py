@@ -7,12 +7,11 @@ from typing import Any
 from urllib.parse import quote, urlencode
 
 import dagster as dg
-import pyarrow.parquet as pq
 
 from nextscale.assets.columns import describe_column
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import Counts
-from nextscale.infra.outputs.manifest import Manifest, Output
+from nextscale.infra.outputs.manifest import Manifest, Output, open_table
 from nextscale.jobs.pack.data_cards.settings import MARKDOWN
 
 INLINE_CHARACTERS = 1000
@@ -120,8 +119,8 @@ def _columns(key: str, folder: str, manifest: Manifest) -> dict[str, Any]:
     tables = manifest.paths(".parquet")
     if not tables:
         return {}
-    with storage.open_input(storage.join(folder, tables[0])) as stream:
-        schema = pq.read_schema(stream)
+    with open_table(storage.join(folder, tables[0])) as parquet:
+        schema = parquet.schema_arrow
     columns = [dg.TableColumn(one.name, str(one.type), describe_column(key, one.name)) for one in schema]
     rows = sum(file.rows for file in manifest.files if file.path == tables[0])
     return {"dagster/column_schema": dg.TableSchema(columns), "dagster/row_count": rows}

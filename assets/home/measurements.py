@@ -13,7 +13,6 @@ from pathlib import Path
 from typing import Annotated, Literal
 
 import pyarrow.compute as pc
-import pyarrow.parquet as pq
 from pydantic import BaseModel, Field, ValidationError
 
 from nextscale.assets.home.earlier_outputs import list_other_outputs
@@ -26,7 +25,7 @@ from nextscale.infra.families import families_with_records
 from nextscale.infra.files import storage
 from nextscale.infra.hardware.machines import describe_hardware
 from nextscale.infra.outputs.catalogue import CATALOGUE
-from nextscale.infra.outputs.manifest import Manifest
+from nextscale.infra.outputs.manifest import Manifest, open_table
 from nextscale.infra.system.metering import Meter
 from nextscale.jobs.common.recipe import Recipe
 
@@ -133,8 +132,8 @@ def _locate(home: str, asset: JobAsset) -> Path:
 
 def _read_mean_sizes(folder: str) -> dict[str, float]:
     """Return the mean kB and megapixels of a catalogue's images, and the fraction of them with a caption."""
-    with storage.open_input(storage.join(folder, CATALOGUE)) as stream:
-        parquet, names = pq.ParquetFile(stream), ["bytes", "width", "height", "caption"]
+    with open_table(storage.join(folder, CATALOGUE)) as parquet:
+        names = ["bytes", "width", "height", "caption"]
         if not set(names) <= set(parquet.schema_arrow.names):
             return {}
         table = parquet.read(names).filter(pc.field("width").is_valid())

@@ -16,7 +16,6 @@ from functools import cached_property
 from typing import Any
 
 import pyarrow as pa
-import pyarrow.parquet as pq
 
 from nextscale.assets.home.forgotten import Forgotten, read_forgotten
 from nextscale.assets.home.forgotten_checksums import read_checksums
@@ -29,6 +28,7 @@ from nextscale.infra.families import families_with_records
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.document import format_id, parse_id
+from nextscale.infra.outputs.manifest import open_table
 from nextscale.jobs.common.formats.tar_index import IMAGES, DamagedTarError, Member, TarIndex
 from nextscale.jobs.common.formats.tar_reader import read_stored
 from nextscale.jobs.curate.forgotten import ForgottenImages
@@ -188,8 +188,8 @@ def has_binary_data(uri: str, ids: pa.Array) -> bool:
 
     A table without sample ids is searched for the samples' names in the output's catalogue.
     """
-    with storage.open_input(uri) as stream:
-        schema = pq.ParquetFile(stream).schema_arrow
+    with open_table(uri) as parquet:
+        schema = parquet.schema_arrow
     if not (columns := [field.name for field in schema if is_binary(field.type)]):
         return False
     if "sample_id" in schema.names:
@@ -205,8 +205,8 @@ def find_rows_with_files(uri: str, is_wanted: Callable[[bytes], bool]) -> set[st
     This reads the whole table. A row without a `source` has an empty name.
     """
     found = set()
-    with storage.open_input(uri) as stream:
-        for batch in pq.ParquetFile(stream).iter_batches(64, use_threads=False):
+    with open_table(uri) as parquet:
+        for batch in parquet.iter_batches(64, use_threads=False):
             for row in batch.to_pylist():
                 if any(map(is_wanted, _iter_bytes(row))):
                     found.add(str(row.get("source", "")))

@@ -13,7 +13,6 @@ from dataclasses import dataclass, replace
 
 import pyarrow as pa
 import pyarrow.compute as pc
-import pyarrow.parquet as pq
 
 from nextscale.assets.home.forgotten import Forgotten, read_forgotten
 from nextscale.assets.home.forgotten_images import SCORED, read_all_signatures, signatures_of
@@ -41,7 +40,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.families import BASE_FAMILY, SOURCE_SPECS, SPECS, families_with_records
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import format_id, parse_id
-from nextscale.infra.outputs.manifest import INPUTS, MANIFEST, Manifest, read_manifest
+from nextscale.infra.outputs.manifest import INPUTS, MANIFEST, Manifest, open_table, read_manifest
 from nextscale.jobs.curate.forgotten import ForgottenImages
 
 _RELATED = ("sample_id", "duplicate_of")
@@ -350,9 +349,9 @@ def superseded_packs(project: Project, places: Iterable[Place]) -> list[str]:
 
 def contains_any(uri: str, ids: pa.Array) -> bool:
     """Return whether a file of packs has a document with, or made from, any of the sample ids."""
-    with storage.open_input(uri) as stream:
+    with open_table(uri) as parquet:
         columns = [f"documents.list.element.{name}" for name in ("sample_id", "origins.list.element")]
-        for batch in pq.ParquetFile(stream).iter_batches(256, columns=columns, use_threads=False):
+        for batch in parquet.iter_batches(256, columns=columns, use_threads=False):
             # A piece of a long text has the text's id among its origins. The oldest packs have no origins.
             own, *origins = pc.list_flatten(batch["documents"]).flatten()
             if any(pc.any(pc.is_in(some, ids)).as_py() for some in (own, *map(pc.list_flatten, origins))):

@@ -18,7 +18,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 import pyarrow.parquet as pq
 
-from nextscale.infra.files import storage
+from nextscale.infra.outputs.manifest import open_table
 from nextscale.jobs.ingest.sources.places import PIECE
 
 Row = dict[str, Any]
@@ -142,8 +142,7 @@ def matching(
         conditions: a condition for each column name. Columns that the file does not have are ignored.
         columns: the columns to read, with dots for the fields of structs. None reads all columns.
     """
-    with storage.open_input(uri) as stream:
-        file = pq.ParquetFile(stream)
+    with open_table(uri) as file:
         known = {name: one for name, one in conditions.items() if name in file.schema_arrow.names}
         for group in range(file.num_row_groups):
             asked = {name: one for name, one in known.items() if _may_hold(file, group, name, one)}

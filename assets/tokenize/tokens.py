@@ -16,7 +16,6 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
-import pyarrow.parquet as pq
 
 from nextscale.assets.checks import Check, Published, Verdict, count_values, no_problems
 from nextscale.assets.checks.kept_records import KEEPS_RECORDS, NOT_EMPTY
@@ -28,7 +27,7 @@ from nextscale.infra.files import storage
 from nextscale.infra.job import Resources
 from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.document import Family
-from nextscale.infra.outputs.manifest import read_manifest
+from nextscale.infra.outputs.manifest import open_table, read_manifest
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.tokenize.extract.settings import StageUse, TokensSettings, UsedSettings
 
@@ -179,8 +178,7 @@ def _read_batches(output: Published, *columns: str) -> Iterator[tuple[pa.RecordB
     for path in output.manifest.paths(".parquet"):
         if path == CATALOGUE:
             continue
-        with storage.open_input(storage.join(output.folder, path)) as stream:
-            file = pq.ParquetFile(stream)
+        with open_table(storage.join(output.folder, path)) as file:
             schedules = json.loads(file.schema_arrow.metadata[SCHEDULES])
             lengths = {name: sum(h * w for h, w in s["grids"]) for name, s in schedules.items()}
             for batch in file.iter_batches(1024, columns=["sample_id", *columns], use_threads=False):

@@ -17,7 +17,7 @@ import hashlib
 import io
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from functools import lru_cache
 from operator import not_
 from typing import IO, Any
@@ -305,21 +305,54 @@ class DamagedTableError(UserError, pa.ArrowInvalid):  # type: ignore[misc]  # py
     """
 
 
+@contextmanager
+def _name_damage(uri: str) -> Iterator[None]:
+    try:
+        yield
+    except (pa.ArrowInvalid, OSError) as error:
+        # Arrow reports a damaged page as a plain OSError. A failing disk or store is no reason to delete.
+        if isinstance(error, OSError) and (error.errno or type(error) is not OSError):
+            raise
+        fix = "Restore it from a backup, or remove its output's folder and run again"
+        raise DamagedTableError("the file is damaged", uri, fix) from error
+
+
+class _StoredTable(pq.ParquetFile):  # type: ignore[misc]
+    """A Parquet file whose reads name it if it is damaged. A caller's own Arrow errors stay as they are."""
+
+    def __init__(self, stream: IO[bytes], uri: str) -> None:
+        self._uri = uri
+        with _name_damage(uri):
+            super().__init__(stream)
+
+    def read(self, *arguments: Any, **options: Any) -> pa.Table:
+        with _name_damage(self._uri):
+            return super().read(*arguments, **options)
+
+    def iter_batches(self, *arguments: Any, **options: Any) -> Iterator[pa.RecordBatch]:
+        with _name_damage(self._uri):
+            yield from super().iter_batches(*arguments, **options)
+
+
+@contextmanager
+def open_table(uri: str) -> Iterator[pq.ParquetFile]:
+    """Open a stored Parquet file, from a local path or an object store, to read it in parts.
+
+    Raises:
+        DamagedTableError: the file is not valid Parquet. A damaged page raises this when it is read.
+    """
+    with storage.open_input(uri) as stream:
+        yield _StoredTable(stream, uri)
+
+
 def read_table(uri: str, columns: list[str] | None = None) -> pa.Table:
     """Read a Parquet file from a local path or an object store, optionally only some of its columns.
 
     Raises:
         DamagedTableError: the file is not valid Parquet.
     """
-    with storage.open_input(uri) as stream:
-        try:
-            return _table(pq.ParquetFile(stream), columns)
-        except (pa.ArrowInvalid, OSError) as error:
-            # Arrow reports a damaged page as a plain OSError. A failing disk or store is no reason to delete.
-            if isinstance(error, OSError) and (error.errno or type(error) is not OSError):
-                raise
-            fix = "Restore it from a backup, or remove its output's folder and run again"
-            raise DamagedTableError("the file is damaged", uri, fix) from error
+    with open_table(uri) as parquet:
+        return _table(parquet, columns)
 
 
 def _table(parquet: pq.ParquetFile, columns: list[str] | None) -> pa.Table:

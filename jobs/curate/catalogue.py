@@ -13,13 +13,12 @@ from typing import Any
 import numpy as np
 import pyarrow as pa
 import pyarrow.compute as pc
-import pyarrow.parquet as pq
 
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import BASE_FIELDS, PLUGIN_FAILED, SOURCE_CHANGED
 from nextscale.infra.outputs.catalogue import CATALOGUE as CATALOGUE
 from nextscale.infra.outputs.large_tables import merge_sorted
-from nextscale.infra.outputs.manifest import FileEntry, Output, read_manifest, read_table
+from nextscale.infra.outputs.manifest import FileEntry, Output, open_table, read_manifest, read_table
 from nextscale.jobs.common.runtime.attempts import UNEXPECTED, WORKER_DIED
 from nextscale.jobs.common.vlm.answer_monitor import excerpt
 from nextscale.jobs.common.vlm.question import Reply
@@ -52,8 +51,7 @@ def kept_rows(catalogue: pa.Table) -> pa.Table:
 def rejected_before(folder: str) -> pa.Table:
     """Read the rows that a finished stage or any earlier stage did not keep, with a column `stage`."""
     manifest = read_manifest(folder)
-    with storage.open_input(storage.join(folder, CATALOGUE)) as stream:
-        file = pq.ParquetFile(stream)
+    with open_table(storage.join(folder, CATALOGUE)) as file:
         # Few rows are rejected, so the others are dropped batch by batch and never fill the memory.
         batches = file.iter_batches(4096, use_threads=False)
         rows = [one.filter(pc.not_equal(one["status"], "kept")) for one in batches]

@@ -15,14 +15,13 @@ import numpy as np
 import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
-import pyarrow.parquet as pq
 
 from nextscale.infra.config.section import Section
 from nextscale.infra.files import storage
 from nextscale.infra.files.full_disk import scratch_file
 from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.document import parse_id
-from nextscale.infra.outputs.manifest import read_manifest
+from nextscale.infra.outputs.manifest import open_table, read_manifest
 from nextscale.jobs.curate.scores.licence_settings import COLUMN, UNKNOWN
 from nextscale.jobs.curate.scores.licences import join_licences, read_stated_licence
 from nextscale.jobs.pack.data_cards.licences import publishable_licence
@@ -106,8 +105,7 @@ def _family(key: str) -> str:
 
 def _read(uri: str, *wanted: str) -> pa.Table:
     """Read the kept rows of a catalogue, with `status` and the wanted columns that the file has."""
-    with storage.open_input(uri) as stream:
-        file = pq.ParquetFile(stream)
+    with open_table(uri) as file:
         table = file.read([name for name in ("status", *wanted) if name in file.schema_arrow.names])
     return table.filter(pc.equal(table["status"], "kept"))
 

@@ -10,13 +10,12 @@ from collections.abc import Iterator, Sequence
 from typing import Any
 
 import pyarrow as pa
-import pyarrow.parquet as pq
 
 from nextscale.infra.files import storage
 from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.outputs.catalogue import BASE_FIELDS, CATALOGUE, Counts
 from nextscale.infra.outputs.document import format_id, parse_id
-from nextscale.infra.outputs.manifest import Manifest, Output, Receipt, read_manifest
+from nextscale.infra.outputs.manifest import Manifest, Output, Receipt, open_table, read_manifest
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.encoders.memory import worker_bytes
 from nextscale.jobs.common.models.load import tokenizer_config
@@ -134,8 +133,8 @@ def _rows(output: Output, receipt: Receipt) -> Iterator[list[dict[str, Any]]]:
     """Yield a unit's catalogue rows in batches: first the documents with tokens, then the refused ones."""
     columns = ["sample_id", "family", "segments", "tokens", "pairs"]
     for entry in receipt.files:
-        with storage.open_input(storage.join(output.uri, entry.path)) as stream:
-            for batch in pq.ParquetFile(stream).iter_batches(columns=columns, use_threads=False):
+        with open_table(storage.join(output.uri, entry.path)) as parquet:
+            for batch in parquet.iter_batches(columns=columns, use_threads=False):
                 rows = batch.to_pylist()
                 for row in rows:
                     schedules = [s["schedule"] for s in row.pop("segments") if s["kind"] == "image"]

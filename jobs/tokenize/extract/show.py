@@ -11,7 +11,6 @@ from itertools import islice
 from typing import Any
 
 import numpy as np
-import pyarrow.parquet as pq
 import torch
 from PIL import Image
 
@@ -21,7 +20,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.hardware.machines import count_cores
 from nextscale.infra.outputs.document import ImageSegment
-from nextscale.infra.outputs.manifest import Output, Receipt, digest
+from nextscale.infra.outputs.manifest import Output, Receipt, digest, open_table
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.charts.sheets import reconstruction_grid
 from nextscale.jobs.common.formats.schemas import SegmentTokens, from_row
@@ -128,8 +127,8 @@ def _samples(
     for unit, receipt in zip(units, receipts, strict=True):
         if not receipt.metadata["schedules"]:
             continue
-        with storage.open_input(storage.join(plan.output.uri, receipt.files[0].path)) as stream:
-            batch = next(pq.ParquetFile(stream).iter_batches(SAMPLES, use_threads=False))
+        with open_table(storage.join(plan.output.uri, receipt.files[0].path)) as parquet:
+            batch = next(parquet.iter_batches(SAMPLES, use_threads=False))
         documents = {document.sample_id: document for document in map(from_row, batch.to_pylist())}
         for document, media in plan.documents(unit.payload, Span(0, unit.payload.entry.rows)):
             if tokens := documents.pop(document.sample_id, None):

@@ -9,13 +9,12 @@ from collections.abc import Iterator
 
 import pyarrow as pa
 import pyarrow.compute as pc
-import pyarrow.parquet as pq
 
 from nextscale.assets.lineage.purge import find_stored_tar
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.document import TextSegment
-from nextscale.infra.outputs.manifest import Manifest
+from nextscale.infra.outputs.manifest import Manifest, open_table
 from nextscale.jobs.common.formats.tar_reader import CuratedTar
 
 SCHEMA = pa.schema(
@@ -36,8 +35,7 @@ def read_document_texts(folder: str, manifest: Manifest) -> pa.Table:
 def iter_document_texts(folder: str, manifest: Manifest) -> Iterator[pa.Table]:
     """Yield the rows of `read_document_texts` in order, for one tar or one batch of a catalogue at a time."""
     if manifest.asset.startswith("t2i/") and manifest.paths(CATALOGUE):
-        with storage.open_input(storage.join(folder, CATALOGUE)) as stream:
-            file = pq.ParquetFile(stream)
+        with open_table(storage.join(folder, CATALOGUE)) as file:
             if {"unit", "text"} <= set(file.schema_arrow.names):
                 columns = ["sample_id", "source", "status", "unit", "text"]
                 yield from map(_select_captions, file.iter_batches(columns=columns, use_threads=False))

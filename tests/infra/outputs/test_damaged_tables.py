@@ -8,7 +8,7 @@ import pytest
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
-from nextscale.infra.outputs.manifest import read_table, table_bytes
+from nextscale.infra.outputs.manifest import open_table, read_table, table_bytes
 
 TABLE = pa.table({"source": [f"{number}.jpg" for number in range(1000)]})
 DATA = table_bytes(TABLE)
@@ -21,14 +21,27 @@ DAMAGED = {
 }
 
 
+def read_batches(uri):
+    with open_table(uri) as file:
+        return pa.Table.from_batches(file.iter_batches(100))
+
+
+@pytest.mark.parametrize("read", [read_table, read_batches])
 @pytest.mark.parametrize("damage", DAMAGED)
-def test_a_damaged_table_is_named_with_the_fix(tmp_path, damage):
+def test_a_damaged_table_is_named_with_the_fix(tmp_path, damage, read):
     (file := tmp_path / "rows.parquet").write_bytes(DATA)
-    assert read_table(str(file)) == TABLE
+    assert read(str(file)) == TABLE
     file.write_bytes(DAMAGED[damage])
     with pytest.raises(UserError, match=r"rows\.parquet.*damaged.*remove its output") as raised:
-        read_table(str(file))
+        read(str(file))
     assert isinstance(raised.value, pa.ArrowException)
+
+
+def test_a_readers_own_error_is_not_called_damage(tmp_path):
+    (path := tmp_path / "rows.parquet").write_bytes(DATA)
+    with pytest.raises(pa.ArrowInvalid) as raised, open_table(str(path)) as file:
+        _ = [batch["source"].cast(pa.int64()) for batch in file.iter_batches()]
+    assert not isinstance(raised.value, UserError)
 
 
 @pytest.mark.parametrize("failure", [OSError(errno.EIO, "I/O error"), TimeoutError("timed out")])

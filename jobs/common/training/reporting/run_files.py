@@ -12,11 +12,10 @@ from contextlib import suppress
 from fnmatch import fnmatchcase
 
 import pyarrow as pa
-import pyarrow.parquet as pq
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
-from nextscale.infra.outputs.manifest import read_table
+from nextscale.infra.outputs.manifest import open_table, read_table
 from nextscale.jobs.common.training.checkpoints.files import files_by_step, find_files, folder_of, is_finished
 
 METRICS = "data/metrics.parquet"
@@ -63,8 +62,8 @@ def may_resume_without_fp16(run: str) -> bool:
 def _read_matching_columns(uri: str, patterns: Sequence[str] | None) -> pa.Table:
     if patterns is None:
         return read_table(uri)
-    with storage.open_input(uri) as stream:
-        names = pq.read_schema(stream).names
+    with open_table(uri) as parquet:
+        names = parquet.schema_arrow.names
     return read_table(uri, [n for n in names if any(n == one or fnmatchcase(n, one) for one in patterns)])
 
 

@@ -13,13 +13,12 @@ from typing import Any
 
 import numpy as np
 import pyarrow as pa
-import pyarrow.parquet as pq
 
 from nextscale.infra.files import storage
 from nextscale.infra.files.caches import find_cache_folder
 from nextscale.infra.files.full_disk import scratch_folder
 from nextscale.infra.outputs.large_tables import convert_to_matrix
-from nextscale.infra.outputs.manifest import digest, read_manifest, read_table
+from nextscale.infra.outputs.manifest import digest, open_table, read_manifest, read_table
 from nextscale.infra.reporter import Reporter
 from nextscale.infra.system.alive import in_turn
 from nextscale.jobs.curate.t2i.index.rows import Rows, publish_rows, read_rows
@@ -114,8 +113,8 @@ def _groups(folder: str, kind: np.dtype[Any]) -> Iterator[Rows]:
     The fields of the dtype `kind` name the columns to read.
     """
     names = list(kind.names or ())
-    with storage.open_input(storage.join(folder, LOOKS)) as stream:
-        for batch in pq.ParquetFile(stream).iter_batches(1024, columns=names, use_threads=False):
+    with open_table(storage.join(folder, LOOKS)) as parquet:
+        for batch in parquet.iter_batches(1024, columns=names, use_threads=False):
             rows = np.empty(len(batch), kind)
             for name in names:
                 field, column = kind[name], batch[name]
