@@ -317,7 +317,7 @@ def _name_damage(uri: str) -> Iterator[None]:
         raise DamagedTableError("the file is damaged", uri, fix) from error
 
 
-class _StoredTable(pq.ParquetFile):  # type: ignore[misc]
+class _StoredTable(pq.ParquetFile):  # type: ignore[misc]  # pyarrow has no type hints.
     """A Parquet file whose reads name it if it is damaged. A caller's own Arrow errors stay as they are."""
 
     def __init__(self, stream: IO[bytes], uri: str) -> None:
