@@ -1,9 +1,9 @@
 """Make the very small project of a release that `test_homes.py` opens: `make record-release` runs this.
 
 In `home`, the release runs `recipe.yaml` and generates an image. In `nextflow-home`, it trains the recipe
-`nextflow` with a VLM's captions, after a purge and a correction. That home also has a named trial and a
-queue. The archives of earlier releases keep the formats that have not changed since, so a new archive needs
-only a home for each new format.
+`nextflow` with a VLM's captions, after a purge and a correction. That home also has a queue, and a named
+trial whose LoRA is exported with the rows of its chat markers. The archives of earlier releases keep the
+formats that have not changed since, so a new archive needs only a home for each new format.
 
 The project is stored as `<version>.tar.xz` beside this file. Never make an archive again with newer code.
 """
@@ -24,7 +24,7 @@ from fnmatch import fnmatch
 from pathlib import Path
 
 import torch
-from old_homes import CORRECTED_TEXT, NEXTFLOW_COMMAND, PROMPT, SHIPPED_FILE, TRIAL, WEIGHTS
+from old_homes import CORRECTED_TEXT, LORA_TRIAL, NEXTFLOW_COMMAND, PROMPT, SHIPPED_FILE, WEIGHTS
 from PIL import Image, ImageDraw
 from tests.jobs.common.vlm.server import VlmServer
 from tests.nextflow_inputs import STAGES, write_nextflow_inputs
@@ -50,10 +50,11 @@ MODIFIED = 1_700_000_000
 LARGE = (
     "*/history/runs/*-*.db",
     "./home/checkpoints/alignment/*/checkpoints",
-    "./nextflow-home/checkpoints/[acps]*/*/checkpoints",
+    "./nextflow-home/checkpoints/[acp]*/*/checkpoints",
+    "./nextflow-home/dagster/history",
     "./nextflow-home/*/pictures",
 )
-"""Left out to keep the archive small: the logs of single runs, previews, and some checkpoints."""
+"""Left out to keep the archive small: most of the history of runs, previews, and some checkpoints."""
 MAX_BYTES = 5_000_000
 
 
@@ -110,7 +111,9 @@ def make_nextflow_home(vlm: VlmServer) -> None:
     project = Project(home=PROJECT / "nextflow-home")
     project.correct([{"record": "roses/0.png", "text": CORRECTED_TEXT}])
     call("run", home, "--name=first")
-    call("run", home, "--experiment", "--name=trial", "--select=training/sft", f"--set={TRIAL}")
+    call("run", home, "--experiment", "--name=trial", "--select=training/sft", *LORA_TRIAL)
+    call("export", "--lora", "--model=trial", "-o", "trial-lora", home)
+    call("generate", "roses", "--model=trial-lora", "-o", "trial-lora.png", home)
     for name in ("first", "trial"):
         call("generate", "roses", f"--model={name}", "-o", f"{name}.png", home)
 

@@ -9,7 +9,7 @@ from pathlib import Path
 
 from nextscale.pipelines.cli.main import app
 
-RELEASES = ("0.1.0", "0.1.1", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0")
+RELEASES = ("0.1.0", "0.1.1", "0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0")
 RECIPE = ("--recipe", "recipe.yaml")
 PROMPT = "a red circle"
 
@@ -93,7 +93,9 @@ SHARED = (
 NEXTFLOW_COMMAND = "nextflow/arguments.json"
 """The file of a project that has the arguments with which its release ran `nextflow`."""
 TRIAL = "stages.sft.learning_rate=0.01"
-"""The setting of the model `trial` in `nextflow-home`."""
+"""The setting of the model `trial` in `nextflow-home` of 0.8.0."""
+LORA_TRIAL = ("--set=stages.sft.trainable=new", "--set=stages.sft.lora={rank: 2}", f"--set={TRIAL}")
+"""The options of that model since 0.9.0. It trains a LoRA and the rows of the chat markers."""
 
 WEIGHTS = Path(__file__).parents[2] / "model/weights"
 SHIPPED_FILE = "nextscale.shipped"
