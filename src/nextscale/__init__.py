@@ -12,7 +12,7 @@ import os
 from importlib import import_module
 from typing import TYPE_CHECKING
 
-__version__ = "0.9.0"
+__version__ = "0.10.0"
 
 # A wheel has the subpackages in this folder; a checkout has them two levels up.
 if not os.path.isdir(os.path.join(__path__[0], "jobs")):

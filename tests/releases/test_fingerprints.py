@@ -3,6 +3,7 @@
 import json
 import tarfile
 from dataclasses import replace
+from functools import cache
 from importlib import import_module
 from pathlib import Path
 
@@ -11,6 +12,7 @@ import yaml
 from pydantic import create_model
 from tests.releases.fingerprints import of_asset, of_sources, record
 from tests.releases.old_homes import RELEASES
+from tests.releases.resolved_recipes import read_record
 from tests.shipped_recipes import list_required_settings
 
 from nextscale.assets.graph import job_assets
@@ -53,14 +55,23 @@ def load_released(folder, release, name, *settings):
     path = str(folder / f"{choice['scratch'] if choice else name}.yaml")
     if release < "0.5.0":
         return load_as_then(path, ["format=2", *settings])
-    return load_as_then(path, [*list_required_settings(name), *settings])
+    return load_as_then(path, [*list_required_settings(name), *settings], read_defaults(release))
 
 
-def load_as_then(path, settings):
-    """Load a recipe with the defaults that a home of release 0.8.0 or earlier keeps."""
+@cache
+def read_defaults(release):
+    """Return the defaults that a release's homes keep. Since 0.9.0, a home stores them."""
+    if release in RELEASES[: RELEASES.index("0.9.0")]:
+        return _LAST_DEFAULTS
+    case = next(iter(read_record(release).values()))
+    return HomeFile.model_validate_json(case["after"]["home.json"]).defaults
+
+
+def load_as_then(path, settings, defaults=_LAST_DEFAULTS):
+    """Load a recipe with the defaults that a home keeps, by default one of release 0.8.0 or earlier."""
     released = {one.stem: one.read_text() for one in Path(path).parent.glob("*.yaml")}
     layers = Layers(file=RecipeFile(path=path, text=Path(path).read_text(), included=released))
-    draft = Draft("", layers, [*map(Setting.parse, settings)], home_file=HomeFile(defaults=_LAST_DEFAULTS))
+    draft = Draft("", layers, [*map(Setting.parse, settings)], home_file=HomeFile(defaults=defaults))
     return validate(draft, Facts(read_base_models(draft.merged, None))).recipe
 
 

@@ -13,8 +13,10 @@ from tempfile import TemporaryDirectory
 import dagster as dg
 import pyarrow.parquet as pq
 import pytest
+import torch
 from fastapi.testclient import TestClient
 from PIL import Image
+from safetensors.torch import load_file
 from tests.jobs.web_pages import make_image, make_text
 from tests.pipelines.pages.test_pages import addresses, visit
 from tests.published import DINOV2, require_model
@@ -24,6 +26,7 @@ from tests.releases.old_homes import (
     FITTED,
     FORGOTTEN_PHOTO,
     HUB_NAME,
+    LORA_TRIAL,
     NEXTFLOW_COMMAND,
     PASSES,
     PHOTOS,
@@ -119,10 +122,8 @@ def test_a_finished_home_opens_and_no_stored_file_changes(old):
         "0.8.0": set(),
     }
     unsigned = {key for key in outputs if key.startswith(("tokens/", "packs/", "t2i/deduplicated"))}
-    assert outdated == by_release.get(old.release, corrected) | unsigned | {
-        "text/scored",
-        "training/alignment",
-    }
+    expected = by_release.get(old.release, corrected) | unsigned | {"text/scored", "training/alignment"}
+    assert outdated == (set() if old.release == "0.9.0" else expected)
     assert {one["state"] for one in outputs.values()} <= {"outdated", "fresh"}
     (model,) = old.models("pretrain")
     assert (model["recipe"], model["step"], model["folder"]) == ("small", 12, outputs[LAST[0]]["folder"])
@@ -389,6 +390,23 @@ def test_a_home_of_nextflow_keeps_its_trial_its_answers_its_takedown_and_its_que
     shutil.rmtree(folder)
     project.run("video/interleaved")
     assert (tar.read_bytes(), project.catalogue("video/interleaved")) == (answered, rows)
+
+
+@pytest.mark.core
+def test_a_lora_with_the_rows_of_chat_markers_opens_as_a_model_a_checkpoint_and_an_export(
+    open_project, monkeypatch, tmp_path
+):
+    old, home = open_project("0.9.0"), "--home=nextflow-home"
+    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / "cache"))
+    for command in ([home], [home, "--experiment", "--select=training/sft", *LORA_TRIAL]):
+        assert [one["asset"] for one in old.json("run", *command)["assets"] if not one["reused"]] == []
+    for name, *options in (["first"], ["trial"], ["trial", "--step=2"], ["trial-lora"]):
+        old("generate", "roses", f"--model={name}", "-o", "now.png", home, *options)
+        assert pixels("now.png") == pixels(f"{name}.png")
+    old("export", "--lora", "--model=trial", "-o", "again", home)
+    then, now = (load_file(f"{folder}/adapter_model.safetensors") for folder in ("trial-lora", "again"))
+    assert any("trainable_tokens" in name for name in then)
+    torch.testing.assert_close(now, then)
 
 
 def list_stored_photos():

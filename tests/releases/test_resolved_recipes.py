@@ -29,28 +29,7 @@ PLAIN = Command(None, ())
 UNSAFE = {"vlm.api_key"}
 """The keys of the shipped recipes whose defaults no home keeps."""
 
-CHANGED_FOR_NEW_HOMES = {
-    "": (
-        "curation.redact",
-        *(f"curation.{one}.filters.max_characters" for one in ("text", "web")),
-        *(f"stages.{one}.warmup_steps" for one in ("alignment", "continued", "sft", "reasoning")),
-        *(f"stages.pretrain{one}.warmup_steps" for one in ("", "_small", "_large", "_256", "_512", "_1024")),
-    ),
-    "photos|finetune|one-": (
-        "curation.video.crop_bars",
-        "curation.video.classes",
-        "curation.video.filters.max_looks_rank",
-        "curation.video.filters.max_clarity_rank",
-    ),
-    "unified": (
-        "reinforcement",
-        "evaluation.stages",
-        "curation.video.max_asked",
-        "family_evaluation.compare_with_start",
-    ),
-    "folder": ("sources.subject",),
-    "one-": ("curation.t2i.altered_copies",),
-}
+CHANGED_FOR_NEW_HOMES = {}
 """The keys in which a new home may differ from one of the last release, by a pattern for the case's name."""
 
 
@@ -89,7 +68,7 @@ def test_a_home_without_layers_keeps_its_recipe(recorded, tmp_path, name):
 
 
 @pytest.mark.parametrize("name", CASES)
-@pytest.mark.parametrize("release", ["0.5.0", "0.6.0", "0.7.0", "0.8.0"])
+@pytest.mark.parametrize("release", ["0.5.0", "0.6.0", "0.7.0", "0.8.0", "0.9.0"])
 def test_a_home_with_layers_keeps_its_recipe(recorded, tmp_path, release, name):
     case, (*_, last) = recorded(name, release), CASES[name]
     home = restore(case["after"], tmp_path / case["home"])
@@ -101,10 +80,9 @@ def test_a_home_with_layers_keeps_its_recipe(recorded, tmp_path, release, name):
     assert not [one for one in layers if one["origin"] == "a change of the stored recipe"]
 
 
-# In a new home, the demo is another recipe. The tests above show that an existing home keeps its own.
-@pytest.mark.parametrize("name", [name for name in CASES if name != "demo"])
+@pytest.mark.parametrize("name", CASES)
 def test_a_command_gives_the_recipe_of_the_last_release(recorded, tmp_path, name):
-    case = recorded(name, "0.8.0")
+    case = recorded(name, "0.9.0")
     recipe = execute(CASES[name][-1], restore(case["before"], tmp_path / case["home"]))
     changed = (key for cases, keys in CHANGED_FOR_NEW_HOMES.items() if re.match(cases, name) for key in keys)
     assert set(differing_keys(recipe, case["recipe"])) <= set(() if case["before"] else changed)
