@@ -13,6 +13,8 @@ LOCK = Path("requirements.lock")
 # The lock describes PyPI's build. Another has other files of the same versions, and its own CUDA libraries.
 _TORCH_PACKAGES = ("torch", "torchvision", "triton")
 _CUDA_PACKAGE = re.compile(r"cuda[-_](bindings|toolkit)|nvidia[-_](cu|nccl|nv)")
+_LAST_VERSIONS = {"cu126": ("torch==2.14.1", "torchvision==0.29.1")}
+"""The builds that PyTorch no longer publishes, with their last versions. These replace the locked ones."""
 _SOURCE_FOLDERS = ("assets", "infra", "jobs", "model", "pipelines", "src")
 _STARTUP_PACKAGES = ("aiohttp", "google", "grpc", "opencensus", "opentelemetry", "pydantic", "ray", "torch")
 _PROBE_SECONDS = 8
@@ -27,13 +29,13 @@ class Installer:
         self._environment = environment
 
     def can_reach_index(self, build: str) -> bool:
-        """Return whether PyTorch's index supplies this build, by resolving only the locked torchvision.
+        """Return whether PyTorch's index supplies this build, by resolving only its torchvision.
 
         uv makes the requests, so that they use the same proxy and certificates as the installation.
         """
         limits = {"UV_HTTP_CONNECT_TIMEOUT": str(_PROBE_SECONDS), "UV_HTTP_TIMEOUT": str(_PROBE_SECONDS)}
         variables = {**os.environ, **limits, "UV_HTTP_RETRIES": "0"}
-        (pin,) = re.findall(r"(?m)^torchvision==\S+", LOCK.read_text())
+        (pin,) = re.findall(r"(?m)^torchvision==\S+", _adapt_lock(build))
         # With `--no-deps`, uv would read only the index's page, and not try the host of the wheels.
         excludes = self._write_requirements("excludes.txt", "numpy\npillow\ntorch\n")
         options = ["--dry-run", "--reinstall", "--no-cache", "--excludes", excludes, "--torch-backend", build]
@@ -44,7 +46,7 @@ class Installer:
         run_uv(
             [*self._prepare_install(build), "--dry-run", "--reinstall"],
             f"TORCH={build} cannot be installed, so no package was changed. Check the network, or choose "
-            "pypi, cpu, cu126, cu130 or cu132: see docs/reference/installation.md",
+            "pypi, cpu or cu126: see docs/reference/installation.md",
         )
 
     def remove_torch(self) -> None:
@@ -94,7 +96,7 @@ class Installer:
         command = self._pip("install", "--editable", ".[dev]", "--constraint")
         if build == "pypi":
             return [*command, str(LOCK)]
-        constraints = self._write_requirements("constraints.txt", _drop_pypi_build(LOCK.read_text()))
+        constraints = self._write_requirements("constraints.txt", _adapt_lock(build))
         return [*command, constraints, "--torch-backend", build]
 
     def _write_requirements(self, name: str, text: str) -> str:
@@ -104,12 +106,15 @@ class Installer:
         return os.path.relpath(file)
 
 
-def _drop_pypi_build(lock: str) -> str:
-    """Return the lock without the CUDA libraries, and without the hashes of torch, torchvision and triton."""
-    entries = []
-    for entry in re.findall(r"(?m)^\S.*\n(?: .*\n)*", lock):
+def _adapt_lock(build: str) -> str:
+    """Return the lock for a build other than PyPI's: without the CUDA libraries, and without torch's hashes.
+
+    An older torch chooses its own version of triton.
+    """
+    pins, others = [], []
+    for entry in re.findall(r"(?m)^\S.*\n(?: .*\n)*", LOCK.read_text()):
         if entry.partition("==")[0] in _TORCH_PACKAGES:
-            entries.append(entry.splitlines()[0].rstrip(" \\") + "\n")
+            pins.append(entry.splitlines()[0].rstrip(" \\"))
         elif not _CUDA_PACKAGE.match(entry):
-            entries.append(entry)
-    return "".join(entries)
+            others.append(entry)
+    return "".join(others) + "".join(f"{pin}\n" for pin in _LAST_VERSIONS.get(build, pins))

@@ -39,8 +39,8 @@ class CudaBuild(NamedTuple):
     max_capability: float
 
 
-# From the support matrix in PyTorch's RELEASE.md, for torch 2.14. The preferred build comes first. PyPI's
-# build is for CUDA 13.0; it runs on every later driver, and includes PTX for later GPUs.
+# From the support matrix in PyTorch's RELEASE.md. The preferred build comes first. PyPI's build is for
+# CUDA 13.2; it runs on every driver for CUDA 13, and includes PTX for later GPUs.
 CUDA_BUILDS = (CudaBuild("pypi", 580, 7.5, 8.0, float("inf")), CudaBuild("cu126", 525, 5.0, 8.0, 9.0))
 
 

@@ -14,6 +14,7 @@ from functools import cache
 from pathlib import Path
 
 import pytest
+from packaging.requirements import Requirement
 
 from bootstrap.pythons import SUPPORTED_VERSION
 from bootstrap.torch_builds import DRIVER_FILE
@@ -33,9 +34,11 @@ PUBLISHED = {
     ("2.14.0", "0.29.0"): ("pypi", "cpu", "cu126", "cu130", "cu132"),
     ("2.14.1", "0.29.1"): ("pypi", "cpu", "cu126", "cu130", "cu132"),
     ("2.15.0", "0.29.2"): ("pypi", "cpu", "cu130", "cu132"),
+    ("2.16.0", "0.29.2"): ("pypi", "cpu"),
 }
-"""The versions of torch and torchvision that PyPI received on the same day, with the builds that PyTorch
-announced for that release. The stand-in indexes offer these wheels and no others."""
+"""The versions of torch and torchvision that belong together, with the builds that are known for them. The
+stand-in indexes offer these wheels and no others."""
+LAST_OF_CUDA_12 = {"torch": "2.14.1", "torchvision": "0.29.1", "triton": "3.8.0"}
 
 PROJECT = '[build-system]\nrequires = []\nbuild-backend = "backend"\nbackend-path = ["."]\n'
 BACKEND = """import shutil
@@ -46,10 +49,12 @@ def build_editable(folder, *_, **__):
 
 
 def build(name, cuda):
-    """Return the wheels that an index has of one build. Its triton has PyPI's version, but other bytes."""
+    """Return the wheels that an index has of one build. Its triton has other bytes than PyPI's."""
     tag = "" if name == "pypi" else f"+{name}"
-    needs = [f"{package}=={version}" for package, version in cuda.items()] + ["triton"] * bool(cuda)
-    wheels = [wheel("triton", PINS["triton"], files={"triton/__init__.py": f"BUILD = {name!r}"})]
+    triton = (LAST_OF_CUDA_12 if name == "cu126" else PINS)["triton"]
+    needs = [f"{package}=={version}" for package, version in cuda.items()]
+    needs += [f"triton=={triton}"] * bool(cuda)
+    wheels = [wheel("triton", triton, files={"triton/__init__.py": f"BUILD = {name!r}"})]
     for (torch, torchvision), builds in PUBLISHED.items():
         if name in builds:
             files = {"torch/__init__.py": f"BUILD = {name!r}", "torch/template.py": "{{ no Python }}"}
@@ -61,8 +66,9 @@ def build(name, cuda):
 
 
 def installed(tag, cuda):
-    own = {name: PINS[name] + tag for name in ("torch", "torchvision")}
-    return own | cuda | {name: PINS[name] for name in (*OTHERS, *["triton"] * bool(cuda))}
+    pins = PINS | (LAST_OF_CUDA_12 if tag == "+cu126" else {})
+    own = {name: pins[name] + tag for name in ("torch", "torchvision")}
+    return own | cuda | {name: pins[name] for name in (*OTHERS, *["triton"] * bool(cuda))}
 
 
 @cache
@@ -219,19 +225,23 @@ def test_an_old_uv_fetches_a_recent_one(checkout, programs):
     assert (checkout.folder / ".venv/uv/uv.py").exists()
 
 
-def test_the_locked_torch_and_torchvision_were_published_together_in_every_build_that_the_docs_name():
+def test_every_build_that_the_docs_name_has_published_versions_that_the_project_allows():
     page = (ROOT / "docs/reference/installation.md").read_text()
     named = set(re.findall(r"\b(?:pypi|cpu|cu1\d\d)\b", page))
-    assert {"cpu", "cu126"} <= named <= set(PUBLISHED[PINS["torch"], PINS["torchvision"]])
+    assert {"cpu", "cu126"} <= named
     required = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["dependencies"]
-    assert {f"{name}=={PINS[name]}" for name in ("torch", "torchvision")} <= set(required)
+    allowed = {one.name: one.specifier for one in map(Requirement, required)}
+    for name in named:
+        pins = LAST_OF_CUDA_12 if name == "cu126" else PINS
+        assert name in PUBLISHED[pins["torch"], pins["torchvision"]]
+        assert all(pins[package] in allowed[package] for package in ("torch", "torchvision"))
 
 
 @pytest.mark.integration
-def test_a_pair_that_was_not_published_together_cannot_be_installed(checkout):
+def test_a_version_that_a_build_lacks_cannot_be_installed(checkout):
     lock = checkout.folder / "requirements.lock"
-    lock.write_text(lock.read_text().replace(f"torchvision=={PINS['torchvision']}", "torchvision==0.29.2"))
-    assert "TORCH=cu126 cannot be installed" in checkout.make("TORCH=cu126").stderr
+    lock.write_text(lock.read_text().replace(f"torchvision=={PINS['torchvision']}", "torchvision==0.29.9"))
+    assert "TORCH=cpu cannot be installed" in checkout.make("TORCH=cpu").stderr
 
 
 @pytest.mark.integration

@@ -57,7 +57,7 @@ def test_mixed_devices_are_refused(gpu, call, mode):
         (lambda x: x.unique(), 1),
         (lambda x: x.bincount(), 1),
         (lambda x: x.repeat_interleave(x), 1),
-        (lambda x: x.__setitem__(x.clone(), 0), 1),
+        (lambda x: x.__setitem__(x.clone(), torch.tensor(0)), 1),
         (lambda x: torch.ones(4).to("cuda"), 1),
         (lambda x: torch.tensor([1, 2], device="cuda"), 1),
         (lambda x: torch.cuda.synchronize(), 1),
