@@ -147,6 +147,9 @@ def pytest_configure(config: pytest.Config) -> None:
 @pytest.hookimpl(wrapper=True)
 def pytest_collection() -> Generator[None, object, object]:
     """Imports leave little garbage: look for none, and keep them out of all later garbage collections."""
+    from nextscale.infra.system.quick_exit import skip_final_collections
+
+    skip_final_collections()
     gc.disable()
     try:
         return (yield)

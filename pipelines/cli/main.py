@@ -8,7 +8,6 @@ Importing this module does not import torch, ray or dagster, so that `--help` is
 
 from __future__ import annotations
 
-import atexit
 import gc
 import io
 import logging
@@ -28,6 +27,7 @@ from nextscale import __version__
 from nextscale.infra.errors import StoppedError, UserError, is_interrupt
 from nextscale.infra.files.full_disk import find_full_disk
 from nextscale.infra.notices import Notice
+from nextscale.infra.system.quick_exit import skip_final_collections
 from nextscale.infra.system.terminal_text import printable
 from nextscale.infra.system.url_secrets import remove_url_secrets
 from nextscale.pipelines.cli import (
@@ -203,7 +203,7 @@ def _force_utf8() -> None:
 def _reduce_garbage_collection() -> None:
     """Make garbage collection rare: importing torch or Dagster creates many live objects to scan."""
     gc.set_threshold(50_000)
-    atexit.register(gc.freeze)  # Otherwise Python would scan them all again at exit, several times.
+    skip_final_collections()
 
 
 def _end_on_signals() -> None:
