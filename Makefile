@@ -48,8 +48,8 @@ chaos: setup  ## test kills, injected faults and the tutorials; takes PART, and 
 
 test-all: test test-integration chaos  ## run all three tiers
 
-gpu-test: setup  ## compare your GPU with the CPU, and its speed and memory with the plan; see docs/reference/gpus.md
-	$(BIN)/python -m bench.gpu.gpu_test
+gpu-test: setup  ## check your GPU against the CPU, and time it beside transformers; ARGS='--only PART': see docs/reference/gpus.md
+	$(BIN)/python -m bench.gpu.gpu_test $(ARGS)
 
 cluster-test: setup  ## run a recipe on several hosts that fail; needs Linux, root, iproute2, PostgreSQL, rclone and Slurm
 	$(BIN)/python -m pytest -q --capture=no -m cluster tests/cluster

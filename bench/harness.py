@@ -10,6 +10,7 @@ import os
 import platform
 import re
 import shlex
+import shutil
 import statistics
 import subprocess
 import sys
@@ -30,7 +31,16 @@ def write_result(name: str, figures: dict[str, Any], packages: list[str], device
     The file also records the hardware, the versions of `packages`, the commit and the command. The same JSON
     is printed on one line, as `RESULT {json}`.
     """
-    result = {
+    result = build_result(name, figures, packages, device)
+    RESULTS.mkdir(exist_ok=True)
+    path = RESULTS / f"{name}-{device}.json"
+    path.write_text(json.dumps(result, indent=2, sort_keys=True) + "\n", encoding="utf-8")
+    print(f"RESULT {json.dumps(result, sort_keys=True)}")
+
+
+def build_result(name: str, figures: dict[str, Any], packages: list[str], device: str) -> dict[str, Any]:
+    """Return the contents of a result file: the metrics, and where and how they were measured."""
+    return {
         "benchmark": name,
         "device": device,
         "hardware": hardware(),
@@ -38,10 +48,6 @@ def write_result(name: str, figures: dict[str, Any], packages: list[str], device
         **describe_run(),
         "figures": figures,
     }
-    RESULTS.mkdir(exist_ok=True)
-    path = RESULTS / f"{name}-{device}.json"
-    path.write_text(json.dumps(result, indent=2, sort_keys=True) + "\n", encoding="utf-8")
-    print(f"RESULT {json.dumps(result, sort_keys=True)}")
 
 
 def describe_run() -> dict[str, str]:
@@ -125,6 +131,8 @@ def _command() -> str:
 
 
 def _git(*arguments: str) -> str:
+    if not shutil.which("git"):
+        return ""
     done = subprocess.run(
         ["git", *arguments], cwd=Path(__file__).parent, capture_output=True, text=True, check=False
     )

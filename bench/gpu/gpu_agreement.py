@@ -20,6 +20,7 @@ from PIL import Image
 from torch import Tensor
 
 import nextscale
+from bench.gpu.gpu_test import Checks, run_each
 from nextscale.infra.config.inference import Inference
 from nextscale.jobs.common.encoders.encoder import load_encoder
 from nextscale.jobs.common.media.tensors import compute_dtype, to_tensor
@@ -214,3 +215,8 @@ CHECKS = {
     "editing": Check(_editing, same_pixels, {"float32": 0.95}),
     "description": Check(_description, same, {"float32": 0.75}),
 }
+
+
+def run_checks(device: str) -> Checks:
+    """Run all checks of this module on a device."""
+    return run_each(CHECKS, device)

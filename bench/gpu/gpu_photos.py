@@ -1,6 +1,6 @@
-"""Check that the networks of the recipe `photos` give the same results on a device as on the CPU in fp32.
+"""Check that the networks of `photos` and `unified` give the same results on a device as on the CPU in fp32.
 
-The transformer is that of the shipped model `flowers-v2`, which predicts each scale in passes. Its
+The transformer is that of the shipped model `unified-base`, which predicts each scale in passes. Its
 autoencoder would need a download, so a small one with random weights replaces it. `gpu_test.py` runs these
 checks.
 
@@ -10,7 +10,6 @@ Shapes: B images, N codes of an image, C channels, H W pixels, h w cells of the 
 from __future__ import annotations
 
 import copy
-import importlib
 from functools import cache
 from pathlib import Path
 from tempfile import TemporaryDirectory
@@ -20,6 +19,8 @@ import torch
 from torch import Tensor
 
 from bench.gpu.gpu_agreement import Check, closeness, cosine, extract_codes, generate_examples, same
+from bench.gpu.gpu_test import Checks, run_each
+from bench.gpu.random_networks import save_autoencoder
 from nextscale.jobs.common.media.tensors import to_tensor
 from nextscale.jobs.common.models.load import load_transformer
 from nextscale.jobs.common.models.resolve import require_export
@@ -36,7 +37,6 @@ from nextscale.model.tokenizer.autoencoder import config_for, load_networks
 from nextscale.model.tokenizer.codebook import initialize_codebook
 from nextscale.model.transformer.generation.generate import generate_indices
 from nextscale.model.transformer.generation.sampling import SamplingOptions
-from nextscale.model.transformer.generation.session import Session
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.sequence.layout import ImagePart, Part, TextPart, pack
 
@@ -45,25 +45,12 @@ SCHEDULE = square((1, 2, 3, 4, 6, 8, 16), 8)
 _MUON_STEPS = 2
 
 
-def save_random_autoencoder(folder: Path) -> None:
-    """Write a small autoencoder with random weights, and with the architecture of Stable Diffusion's."""
-    with torch.random.fork_rng(devices=[]):
-        torch.manual_seed(0)
-        autoencoder = importlib.import_module("diffusers").AutoencoderKL(
-            block_out_channels=(16, 16, 32, 32),
-            down_block_types=["DownEncoderBlock2D"] * 4,
-            up_block_types=["UpDecoderBlock2D"] * 4,
-            norm_num_groups=4,
-        )
-    autoencoder.save_pretrained(folder)
-
-
 @cache
 def _fit_tokenizer() -> ImageTokenizer:
     """Build a tokenizer from the random autoencoder, and fit its codebook to the example images."""
     images, schedule, _ = generate_examples()
     with TemporaryDirectory() as folder:
-        save_random_autoencoder(Path(folder))
+        save_autoencoder(Path(folder))
         tokenizer = ImageTokenizer(config_for(folder, codebook_size=128)).eval()
         load_networks(tokenizer, folder)
     initialize_codebook(tokenizer, to_tensor(images), schedule, torch.Generator().manual_seed(0), damped=True)
@@ -109,13 +96,13 @@ def _extract_views(device: str, dtype: torch.dtype) -> Tensor:
 
 
 def _load_transformer(device: str, dtype: torch.dtype) -> NextScaleTransformer:
-    model = load_transformer(require_export("flowers-v2").trained.transformer, device, dtype)
+    model = load_transformer(require_export("unified-base").trained.transformer, device, dtype)
     assert model.config.passes > 1
     return model
 
 
 def _encode_prompts() -> list[list[int]]:
-    text = load_text(require_export("flowers-v2").trained.text_tokenizer)
+    text = load_text(require_export("unified-base").trained.text_tokenizer)
     return [list(text.encode(prompt)) for prompt in PROMPTS]
 
 
@@ -124,27 +111,6 @@ def _sample_codes() -> Tensor:
     """Sample the codes [B, N] of an image for each prompt, on the CPU."""
     model, seeds = _load_transformer("cpu", torch.float32), range(len(PROMPTS))
     return generate_indices(model, _encode_prompts(), SCHEDULE, SamplingOptions(guidance=1), seeds)
-
-
-def _generate_in_passes(device: str, dtype: torch.dtype) -> Tensor:
-    model, greedy = _load_transformer(device, dtype), SamplingOptions(guidance=2, top_k=1)
-    return generate_indices(model, _encode_prompts(), SCHEDULE, greedy, range(len(PROMPTS)))
-
-
-@torch.no_grad()
-def _predict_in_passes(device: str, dtype: torch.dtype) -> Tensor:
-    """Feed given codes through the key-value cache pass by pass, and return each cell's code probabilities.
-
-    Unlike sampled codes, the probabilities can be compared in bf16, because no difference is fed back.
-    """
-    prompts, rows = _encode_prompts(), range(len(PROMPTS))
-    session = Session(
-        _load_transformer(device, dtype), len(rows), max(map(len, prompts)) + SCHEDULE.tokens + 2
-    )
-    session.read(rows, [[TextPart(prompt, False)] for prompt in prompts])
-    scales = range(1, len(SCHEDULE.grids) + 1)
-    logits = [session.scale_logits(rows, _sample_codes(), SCHEDULE, scale) for scale in scales]
-    return torch.cat(logits, dim=1).float().softmax(-1)
 
 
 def _train_with_muon(device: str, dtype: torch.dtype) -> Tensor:
@@ -187,9 +153,9 @@ CHECKS = {
     "Muon with passes": Check(
         _train_with_muon, closeness, {"float32": 0.95, "bfloat16": 0.8, "float16": 0.8}
     ),
-    "probabilities of passes": Check(
-        _predict_in_passes, closeness, {"float32": 0.99, "bfloat16": 0.9, "float16": 0.95}
-    ),
-    # One different code changes the rest of its image, so one of the four images may differ.
-    "generation in passes": Check(_generate_in_passes, same, {"float32": 0.75}),
 }
+
+
+def run_checks(device: str) -> Checks:
+    """Run all checks of this module on a device."""
+    return run_each(CHECKS, device)

@@ -32,12 +32,7 @@ TOLERANCE = 0.01
 
 
 def reduction(device: str) -> dict[str, Any]:
-    """Check the two-worker gradient norm under ZeRO stages 1 to 3, and return the result for each stage.
-
-    The result is empty if `device` is `cuda` and the machine has only one GPU.
-    """
-    if device == "cuda" and torch.cuda.device_count() < WORKERS:
-        return {}
+    """Check the two-worker gradient norm under ZeRO stages 1 to 3, and return the result for each stage."""
     with TemporaryDirectory() as folder:
         spawn(_worker, (device, folder), WORKERS)  # type: ignore[no-untyped-call]
         checks: dict[str, Any] = json.loads(Path(folder, "checks.json").read_text())

@@ -1,172 +1,252 @@
-"""Measure the training and generation speed and memory of the largest model that fits on the GPU.
+"""Time training steps and generation with random weights, beside transformers with the same decoder.
 
-`gpu_test.py` runs these measurements. The weights are random. On a CPU, a tiny model is used instead, and
-memory is not measured.
+`gpu_test.py` runs each function in a process of its own. A rehearsal on a CPU uses a tiny model and small
+inputs. MFU counts three times the forward FLOPs, against the card's peak.
+
+Shapes: B rows of a micro-batch, T positions, E hidden width.
 """
 
 from __future__ import annotations
 
+import itertools
+import math
 import os
-import re
-import statistics
-from collections.abc import Callable
 from dataclasses import replace
-from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
 import torch
 import torch.distributed as dist
+from torch import Tensor
 
-from bench.harness import timed
+from bench.gpu.gpu_test import Checks
+from bench.gpu.gpu_timing import measure
 from bench.training import train_step
 from nextscale.infra.hardware.machines import local_gpus
-from nextscale.infra.hardware.nccl import nccl_transport
 from nextscale.jobs.common.media.tensors import compute_dtype
 from nextscale.jobs.common.training.optimizers.engine import start_engine
 from nextscale.jobs.common.training.process_group import World
 from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.generate.device import tokenizer_dtype
 from nextscale.jobs.generate.generator import Ask, Generator
-from nextscale.jobs.plan.estimate.activations import (
-    Learner,
-    generation_bytes,
-    tokenizer_inference_bytes,
-    weights,
-)
+from nextscale.jobs.generate.output_files import images
 from nextscale.jobs.plan.estimate.gpu_cards import weakest_card
-from nextscale.jobs.plan.estimate.hours import ASSUMED_TFLOPS
-from nextscale.jobs.plan.estimate.loads import USABLE
-from nextscale.jobs.plan.estimate.training_memory import TransformerTraining, count_transformer_parameters
-from nextscale.model.memory import GIB
 from nextscale.model.meta_init import allocate, init_on_meta
 from nextscale.model.scales import nearest, square, table14
 from nextscale.model.text import load_text_tokenizer
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.transformer.config import TransformerConfig
+from nextscale.model.transformer.generation.generate import generate
+from nextscale.model.transformer.generation.writer import Request
 from nextscale.model.transformer.model import NextScaleTransformer
-from nextscale.model.transformer.network.attention import has_flex_attention
 from nextscale.model.transformer.sequence.cost import document_flops
-from nextscale.model.transformer.sequence.layout import pack
+from nextscale.model.transformer.sequence.layout import TextPart, pack
 
-ROUNDS = 3
-_SMALL: dict[str, Any] = {"hidden": 896, "heads": 14, "kv_heads": 2, "intermediate": 4864}
-"""The layer dimensions of Qwen2.5-0.5B, which has 24 layers and is used by the `one-gpu` recipe."""
+_QWEN_HALF_B = TransformerConfig(
+    hidden=896,
+    layers=24,
+    heads=14,
+    kv_heads=2,
+    intermediate=4864,
+    text_vocabulary=151_936,
+    tie_embeddings=True,
+    end_id=0,
+    codebook_size=4096,  # `nextflow` fits so many codes to its autoencoder if there is much data.
+    codebook_width=4,
+)
+CONFIGS = {
+    "0.5b": _QWEN_HALF_B,
+    "7b": TransformerConfig.preset(
+        "7b", text_vocabulary=152_064, codebook_size=32_768, codebook_width=40, end_id=0
+    ),
+    "rehearsal": replace(
+        _QWEN_HALF_B, hidden=64, layers=2, heads=2, kv_heads=1, intermediate=128, text_vocabulary=16_384
+    ),
+}
+TRAINED_7B_LAYERS = 6
+"""The optimizer state of the whole 7B model does not fit on one GPU."""
+PROMPT_TOKENS, ANSWER_TOKENS = 16, 64
 
 
-def training(device: str) -> dict[str, Any]:
-    """Measure the throughput and peak memory of DeepSpeed training steps, beside the planner's estimates.
+def _choose_config(size: str, device: str) -> TransformerConfig:
+    return CONFIGS[size if device == "cuda" else "rehearsal"]
 
-    Each step has two packs, and uses gradient checkpointing.
-    """
-    work = train_step.GPU if device == "cuda" else train_step.CPU
-    dtype = compute_dtype(torch.device(device), allow_fp16=True)
-    bucketed = device == "cuda" and not has_flex_attention(torch.cuda.get_device_capability())
 
-    def planned(config: TransformerConfig) -> float:
-        return TransformerTraining(
-            Learner(config), work.length, checkpointing=True, batches=2, dtype=dtype, bucketed=bucketed
-        ).peak
+def _choose_dtype(device: str) -> torch.dtype:
+    return compute_dtype(torch.device(device), allow_fp16=True)
 
-    config, place = _largest(device, planned), torch.device("cuda:0" if device == "cuda" else device)
-    packs = train_step.fill(train_step.documents(work), work.length)[:2]
-    batches = [pack(documents, config, work.length) for documents in packs]
+
+def _build_workload(size: str, device: str, config: TransformerConfig) -> train_step.Workload:
+    """Return the packs of one step: those of `nextflow` at 256 pixels, or the paper's at 1,024 pixels."""
+    length, packs, schedule = 5120, 8, square((1, 2, 3, 4, 6, 8, 12, 16, 32), 8)
+    if device == "cpu":
+        length, packs, schedule = 512, 2, square((1, 2, 4), 8)
+    elif size == "7b":
+        length, packs, schedule = 18_432, 2, nearest(table14(18), 1, 1)
+    vocabularies = config.text_vocabulary, config.codebook_size
+    return train_step.Workload(size, *vocabularies, length, packs, (schedule,), (10, 60), (100, 400))
+
+
+def time_training(device: str, size: str) -> Checks:
+    """Time whole optimizer steps under DeepSpeed's ZeRO 1. As in `nextflow`, 0.5b has frozen embeddings."""
+    config = _choose_config(size, device)
+    if size == "7b":
+        config = replace(config, layers=min(config.layers, TRAINED_7B_LAYERS))
+    work, on_gpu = _build_workload(size, device, config), device == "cuda"
+    packs = train_step.fill(train_step.documents(work), work.length)[: work.packs]
+    batches = [pack(documents, config, work.length, alpha=0.9) for documents in packs]
+    weight, norms = sum(float(batch.weights_T.sum()) for batch in batches), []
+    world = World(0, 1, torch.device("cuda:0" if on_gpu else "cpu"), print)
+    os.environ |= {"GLOO_SOCKET_IFNAME": "lo", "NCCL_SOCKET_IFNAME": "lo"}
     with TemporaryDirectory() as folder:
-        os.environ |= {"NCCL_DEBUG": "INFO", "NCCL_DEBUG_FILE": (log := f"{folder}/nccl.log")}
-        os.environ |= {"GLOO_SOCKET_IFNAME": "lo", "NCCL_SOCKET_IFNAME": "lo"}
-        backend = "nccl" if device == "cuda" else "gloo"
-        dist.init_process_group(backend, f"file://{folder}/store", rank=0, world_size=1)
-        dist.all_reduce(torch.zeros(1, device=place))
-        chosen = re.search(r"Using network (.*)", Path(log).read_text()) if Path(log).exists() else None
+        dist.init_process_group("nccl" if on_gpu else "gloo", f"file://{folder}/store", rank=0, world_size=1)
+        torch.manual_seed(0)
         # Initialising on the device is faster, but the engine expects the fp32 weights on the host.
-        with place:
+        with world.device:
             model = NextScaleTransformer(config).train().cpu()
-        model.model.set_checkpointing(True)
-        model.model.set_compilation(device == "cuda")
-        engine = start_engine(model, World(0, 1, place, print), 1, 0.1, len(batches), dtype)
-        weight, norms = sum(float(batch.weights_T.sum()) for batch in batches), []
-        seconds, peak = _measure(lambda: norms.append(engine.update(batches, weight, 1e-5)[1]), device)
+        model.model.set_compilation(on_gpu)
+        model.model.set_checkpointing(size == "7b")
+        dtype, embedding_rate = _choose_dtype(device), float(size == "7b")
+        engine = start_engine(model, world, 1, 0.1, len(batches), dtype, embedding_rate=embedding_rate)
+        # The second step chooses how many packs run at once, by the memory that is free then.
+        timing = measure(lambda: norms.append(engine.update(batches, weight, 1e-5)[1]), device, 1)
         dist.destroy_process_group()
-    tflops = 3 * sum(document_flops(one, config) for documents in packs for one in documents) / seconds / 1e12
-    most = weakest_card(local_gpus()).peak_tflops if device == "cuda" else None
-    return {
-        # In fp16, the first steps may overflow while the loss scale falls.
-        "passed": all(0 < norm < float("inf") for norm in (norms[-1:] if engine.loss_scale else norms)),
-        "model": {"hidden": config.hidden, "layers": config.layers, "positions": work.length},
-        "tokens_per_second": round(sum(batch.spans[-1][1] for batch in batches) / seconds),
-        "tflops": {"measured": round(tflops, 3), "plan": ASSUMED_TFLOPS},
-        "mfu": most and round(tflops / most, 3),
-        "gib": {"measured": peak, "plan": round(planned(config) / GIB, 2)},
-        "nccl": {"chosen": chosen and chosen[1], "preflight": nccl_transport().name},
+    flops = 3 * sum(document_flops(one, config) for documents in packs for one in documents)
+    tflops = flops / timing["seconds"] / 1e12
+    peak = weakest_card(local_gpus()).peak_tflops if on_gpu else None
+    tokens = sum(batch.spans[-1][1] for batch in batches)
+    figures = {
+        # Only the last step counts, because in fp16 the first ones may overflow while the loss scale falls.
+        "passed": 0 < float(norms[-1]) < math.inf,
+        "model": {"hidden": config.hidden, "layers": config.layers, "pixels": work.schedules[0].width},
+        "tokens": tokens,
+        "tokens_per_second": round(tokens / timing["seconds"]),
+        "tflops": round(tflops, 3),
+        "mfu": peak and round(tflops / peak, 3),
     }
+    return {"": figures | timing}
 
 
-def generation(device: str) -> dict[str, Any]:
-    """Measure the time and peak memory of generating and decoding one image with guidance.
+def _build_peer(device: str) -> Any:
+    """Build transformers' Qwen2 with the decoder and the whole vocabulary of our 0.5b model, in fp32."""
+    from transformers import AutoConfig, AutoModelForCausalLM
 
-    On a GPU, the image is 1024x1024.
-    """
-    on_gpu, dtype = device == "cuda", compute_dtype(torch.device(device), allow_fp16=True)
-    schedules = table14(18) if on_gpu else (square((1, 2, 4), 16),)
-    schedule, sizes = (
-        nearest(schedules, 1, 1),
-        TokenizerConfig() if on_gpu else TokenizerConfig.preset("tiny"),
+    config = _choose_config("0.5b", device)
+    theirs = AutoConfig.for_model(
+        "qwen2",
+        vocab_size=config.text_vocabulary + config.codebook_size,
+        hidden_size=config.hidden,
+        intermediate_size=config.intermediate,
+        num_hidden_layers=config.layers,
+        num_attention_heads=config.heads,
+        num_key_value_heads=config.kv_heads,
+        tie_word_embeddings=True,
     )
-
-    def planned(config: TransformerConfig) -> float:
-        size = tokenizer_dtype(dtype).itemsize
-        codes = generation_bytes(config, schedule, rows=2, dtype=dtype) + size * weights(sizes)
-        decoding = tokenizer_inference_bytes("decode", sizes, schedule, 1) * size / 4
-        return dtype.itemsize * count_transformer_parameters(Learner(config)).whole + max(codes, decoding)
-
+    torch.manual_seed(0)
     with torch.device(device):
-        tokenizer = ImageTokenizer(sizes).eval()
-    codebook = tokenizer.codebook()
-    config = replace(_largest(device, planned), codebook_size=len(codebook), codebook_width=codebook.shape[1])
-    for part in tokenizer.children():
-        part.to(torch.float32 if part is tokenizer.quantizer else tokenizer_dtype(dtype))
+        return AutoModelForCausalLM.from_config(theirs)  # type: ignore[no-untyped-call]
+
+
+def time_peer_training(device: str, compiled: bool = False) -> Checks:
+    """Time transformers' steps with mixed precision and fused AdamW, with as many positions as in ours.
+
+    Its causal rows are about as long as one of our documents, and need no padding and no inputs for images.
+    With `compiled`, each layer is compiled, and so is the head together with the loss.
+    """
+    model, dtype = _build_peer(device).train(), _choose_dtype(device)
+    model.get_input_embeddings().requires_grad_(False)
+    trained = [weight for weight in model.parameters() if weight.requires_grad]
+    optimizer, norms = torch.optim.AdamW(trained, 1e-5, weight_decay=0.1, fused=True), []
+    shape = (4, 6, 1706) if device == "cuda" else (2, 2, 64)
+    micro_batches = torch.randint(model.config.vocab_size, shape, device=device)
+
+    def compute_loss(hidden_BTE: Tensor, ids_BT: Tensor) -> Tensor:
+        logits = model.lm_head(hidden_BTE).float().flatten(0, 1)
+        return torch.nn.functional.cross_entropy(logits, ids_BT.roll(-1, 1).flatten())
+
+    loss = torch.compile(compute_loss) if compiled else compute_loss
+    for layer in model.model.layers if compiled else ():
+        layer.compile()
+
+    def step() -> None:
+        for ids_BT in micro_batches:
+            with torch.autocast(device, dtype, enabled=dtype != torch.float32):
+                value = loss(model.model(ids_BT, use_cache=False).last_hidden_state, ids_BT)
+            torch.autograd.backward(value / len(micro_batches))
+        norms.append(torch.nn.utils.clip_grad_norm_(trained, 1.0))
+        optimizer.step()
+        optimizer.zero_grad()
+
+    timing, tokens = measure(step, device), micro_batches.numel()
+    figures = {"passed": 0 < float(norms[-1]) < math.inf, "tokens": tokens}
+    return {"": figures | {"tokens_per_second": round(tokens / timing["seconds"])} | timing}
+
+
+def _build_transformer(config: TransformerConfig, device: str, compiled: bool) -> NextScaleTransformer:
+    """Build a random transformer for generation, directly on the device and in its dtype."""
+    torch.manual_seed(0)
     with init_on_meta():
         model = NextScaleTransformer(config).eval().requires_grad_(False)
-    allocate(model, device, dtype)
+    allocate(model, device, _choose_dtype(device))
     for weight in model.parameters():
         weight.normal_(std=0.02)
+    if compiled:
+        from nextscale.model.transformer.generation.replay import compile_generation
+
+        compile_generation(model)
+    return model
+
+
+def time_image(device: str, size: str, compiled: bool = False) -> Checks:
+    """Time one guided image with the paper's tokenizer, from prompt to pixels: 1,024 for 7b, or else 256."""
+    on_gpu = device == "cuda"
+    schedules = table14(18 if size == "7b" else 12) if on_gpu else (square((1, 2, 4), 16),)
+    with torch.device(device):
+        tokenizer = ImageTokenizer(TokenizerConfig() if on_gpu else TokenizerConfig.preset("tiny")).eval()
+    codes, width = tokenizer.codebook().shape
+    for part in tokenizer.children():
+        part.to(torch.float32 if part is tokenizer.quantizer else tokenizer_dtype(_choose_dtype(device)))
+    config = replace(_choose_config(size, device), codebook_size=codes, codebook_width=width)
+    model, schedule = _build_transformer(config, device, compiled), nearest(schedules, 1, 1)
     generator = Generator(model, tokenizer, load_text_tokenizer(), schedules, schedule, "random")
-    images = []
-    seconds, peak = _measure(lambda: images.append(generator.write(Ask("a cat"), [0], Sampling())), device)
-    return {
-        "passed": all(len(written) == 1 for written in images),
+    ask, sampling, seeds, written = Ask("a cat on a sofa"), Sampling(guidance=2), itertools.count(), []
+    timing = measure(lambda: written.extend(generator.write(ask, [next(seeds)], sampling)), device)
+    sizes = {image.size for parts in written for image in images(parts)}
+    figures = {
+        "passed": sizes == {(schedule.width, schedule.height)},
         "model": {"hidden": config.hidden, "layers": config.layers, "pixels": schedule.width},
-        "seconds": round(seconds, 3),
-        "gib": {"measured": peak, "plan": round(planned(config) / GIB, 2)},
+        "tokens": schedule.tokens,
     }
+    return {"": figures | timing}
 
 
-def _largest(device: str, planned: Callable[[TransformerConfig], float]) -> TransformerConfig:
-    """Return the configuration of the largest model whose `planned` memory fits on the GPU.
+def time_text(device: str, compiled: bool = False) -> Checks:
+    """Time one answer of 64 tokens, sampled from the whole text vocabulary of the 0.5b model."""
+    model = _build_transformer(_choose_config("0.5b", device), device, compiled)
+    prompt, lengths = TextPart(range(1, PROMPT_TOKENS + 1), loss=False), []
+    request = Request(seed=0, context=[prompt], images=0, text_first=True, max_text=ANSWER_TOKENS)
 
-    This is the 7B model with as many layers as fit. If fewer than four fit, it is the 0.5B model with as many
-    layers as fit. On a CPU, it is the tiny preset.
-    """
-    work = train_step.GPU if device == "cuda" else train_step.CPU
-    ids = max(work.text_vocabulary, load_text_tokenizer().size)
-    whole = TransformerConfig.preset(
-        work.preset, text_vocabulary=ids, codebook_size=work.codebook_size, codebook_width=40, end_id=0
-    )
-    if device == "cpu":
-        return whole
-    room = USABLE * torch.cuda.mem_get_info()[0]
-    shorter = (replace(whole, layers=layers) for layers in range(whole.layers, 3, -1))
-    small = [replace(whole, **_SMALL, layers=layers) for layers in range(24, 0, -1)]
-    return next((one for one in (*shorter, *small) if planned(one) <= room), small[-1])
+    def answer() -> None:
+        (parts,) = generate(model, [request])
+        lengths.append(sum(len(part.ids) for part in parts if isinstance(part, TextPart)))
+
+    return _report_text(measure(answer, device), lengths)
 
 
-def _measure(call: Callable[[], object], device: str) -> tuple[float, float | None]:
-    """Return a call's median seconds and peak GPU tensor memory in GiB, after a first call that compiles.
+def time_peer_text(device: str, compiled: bool = False) -> Checks:
+    """Time the same answer with transformers' `generate`, which compiles itself if its cache is static."""
+    model, lengths = _build_peer(device).to(_choose_dtype(device)).eval(), []
+    prompt_1T = torch.arange(1, PROMPT_TOKENS + 1, device=device)[None]
+    options = {"do_sample": True, "top_k": 0, "pad_token_id": 0, "max_new_tokens": ANSWER_TOKENS}
+    cache = {"cache_implementation": "static"} if compiled else {}
 
-    The memory is None on a CPU.
-    """
-    call()
-    if device == "cuda":
-        torch.cuda.reset_peak_memory_stats()
-    seconds = statistics.median(timed(call, device) for _ in range(ROUNDS))
-    return seconds, round(torch.cuda.max_memory_allocated() / GIB, 2) if device == "cuda" else None
+    def answer() -> None:
+        lengths.append(model.generate(prompt_1T, **options, **cache).shape[1] - PROMPT_TOKENS)
+
+    return _report_text(measure(answer, device), lengths)
+
+
+def _report_text(timing: dict[str, Any], lengths: list[int]) -> Checks:
+    """Add the tokens per second to a timing, which fails if an answer has ended early."""
+    speed = round(ANSWER_TOKENS / timing["seconds"], 1)
+    return {"": {"passed": set(lengths) == {ANSWER_TOKENS}, "tokens_per_second": speed} | timing}

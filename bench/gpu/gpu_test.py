@@ -1,167 +1,261 @@
-"""Check nextscale on your GPU, and write one result file to send in. Nothing is downloaded.
+"""Check nextscale on your GPU, time it beside transformers, and write one result file. Nothing is downloaded.
 
     make gpu-test
+    make gpu-test ARGS='--only training generation/text --output speed.json'
 
-The script compares every network's results with the CPU's, and runs two small recipes on both devices. It
-also measures speed and memory beside the estimates of `nextscale plan`. Each group of checks runs in its own
-process, so a crash in one does not stop the others. See docs/reference/gpus.md.
+Each case runs in its own process, so a crash in one does not stop the others. As many cases as fit on the
+machine run at once, but a timing has the GPU alone. See docs/reference/gpus.md.
 """
 
 from __future__ import annotations
 
 import argparse
+import importlib
 import json
-import math
 import os
-import subprocess
 import sys
 import time
-from collections.abc import Sequence
-from contextlib import suppress
+import traceback
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor, as_completed
+from contextlib import ExitStack, suppress
+from dataclasses import dataclass, field
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
 import psutil
 
-from bench.harness import RESULTS, write_result
-from nextscale.infra.hardware.machines import local_gpus
+from bench.gpu import gpu_timing
+from bench.harness import RESULTS, build_result, hardware
 
-RECIPE = Path(__file__).with_suffix(".yaml")
-PHOTOS_RECIPE = RECIPE.with_name("gpu_photos.yaml")
-PARTS = ("networks", "training", "reduction", "generation", "pipeline", "photos-networks", "photos-pipeline")
+Checks = dict[str, dict[str, Any]]
+"""Results by name. Each has the key `passed`, or the key `skipped` with a reason."""
+
+
+@dataclass(frozen=True)
+class Case:
+    """A function of this package that takes the device and returns `Checks`, with what it needs to run."""
+
+    target: str
+    """The module and the function, as `module:function`."""
+    gib: int
+    """An allowance for the case's peak GPU memory, which decides what runs at the same time."""
+    options: dict[str, Any] = field(default_factory=dict)
+    gpus: int = 1
+
+
+# A name is a part, or a part and one of its cases. The slow cases come first, so that they share one wave.
+CASES = {
+    "main-job": Case("gpu_runs:run_main_job", 8),
+    "pipeline": Case("gpu_runs:run_pipeline", 4),
+    "networks/builtin": Case("gpu_agreement:run_checks", 3),
+    "networks/photos": Case("gpu_photos:run_checks", 3),
+    "sampling/paper": Case("gpu_sampling:run_checks", 2, {"passes": False}),
+    "sampling/passes": Case("gpu_sampling:run_checks", 2, {"passes": True}),
+    "sampling/paper-compiled": Case("gpu_sampling:run_checks", 2, {"passes": False, "compiled": True}),
+    "sampling/passes-compiled": Case("gpu_sampling:run_checks", 2, {"passes": True, "compiled": True}),
+    "training/0.5b": Case("gpu_speed:time_training", 56, {"size": "0.5b"}),
+    "training/peer-compiled": Case("gpu_speed:time_peer_training", 32, {"compiled": True}),
+    "generation/image-compiled": Case("gpu_speed:time_image", 4, {"size": "0.5b", "compiled": True}),
+    "generation/text-compiled": Case("gpu_speed:time_text", 3, {"compiled": True}),
+    "generation/peer-compiled": Case("gpu_speed:time_peer_text", 4, {"compiled": True}),
+    "training/7b": Case("gpu_speed:time_training", 76, {"size": "7b"}),
+    "generation/7b-compiled": Case("gpu_speed:time_image", 24, {"size": "7b", "compiled": True}),
+    "generation/7b": Case("gpu_speed:time_image", 24, {"size": "7b"}),
+    "training/peer": Case("gpu_speed:time_peer_training", 50),
+    "generation/image": Case("gpu_speed:time_image", 4, {"size": "0.5b"}),
+    "generation/text": Case("gpu_speed:time_text", 3),
+    "generation/peer": Case("gpu_speed:time_peer_text", 4),
+    "reduction": Case("gpu_reduction:reduction", 12, gpus=2),
+}
+PARTS = tuple(dict.fromkeys(name.partition("/")[0] for name in CASES))
+COMPARED = (
+    ("training/0.5b", "training/peer"),
+    ("training/0.5b", "training/peer-compiled"),
+    ("generation/text", "generation/peer"),
+    ("generation/text", "generation/peer-compiled"),
+    ("generation/text-compiled", "generation/peer-compiled"),
+)
+"""The pairs of cases, ours and transformers', for which the result has a ratio of tokens per second."""
+
 PACKAGES = ["torch", "deepspeed", "ray", "transformers"]
-LOSS_TOLERANCE = 0.1
-"""The maximum relative difference between the final losses on the CPU and on the device.
-
-The two runs differ in rounding, and therefore in some codes and in the noise that they sample.
-"""
-_TIMEOUT_SECONDS = 1200
+_USABLE_FRACTION = 0.9
+_RAM_GIB_PER_CASE = 8
 
 
 def main() -> None:
-    """Run the groups of checks, print a line for each check, and exit with status 1 if any failed."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
-    parser.add_argument("--device", default="cuda", choices=["cuda", "cpu"], help="cpu: rehearse, in small")
-    parser.add_argument(
-        "--only", nargs="+", choices=PARTS, default=PARTS, help="run fewer, and write no file"
-    )
-    parser.add_argument("--inside", nargs=2, help=argparse.SUPPRESS)
+    """Run the cases, print a line for each check, and exit with status 1 if any failed."""
+    parser = _build_parser()
     options = parser.parse_args()
     if options.inside:
-        part, file = options.inside
-        Path(file).write_text(json.dumps(run_part(part, options.device)))
+        name, file = options.inside
+        Path(file).write_text(json.dumps(_call_case(CASES[name], options.device)))
         return
-    gpus = local_gpus()
+    from nextscale.infra.hardware.machines import local_gpus
+
+    gpus = local_gpus() if options.device == "cuda" else []
     if options.device == "cuda" and not gpus:
         parser.exit(2, "torch finds no GPU: `nextscale doctor` says why, and what to install\n")
-    checks: dict[str, Any] = {}
-    for part in options.only:
-        print(f"{part} ...", flush=True)
-        start, found = time.monotonic(), apart(part, options.device)
-        for name, figures in found.items():
-            rest = {key: value for key, value in figures.items() if key != "passed"}
-            rest = rest["error"][-1:] if "error" in rest else rest  # The result file has more of the error.
-            print(f"  {'ok    ' if figures['passed'] else 'FAILED'} {name}: {json.dumps(rest)}")
-        print(f"  {time.monotonic() - start:.0f} s", flush=True)
-        checks |= {f"{part}/{name}": figures for name, figures in found.items()}
-    if set(options.only) == set(PARTS):
-        figures = {"gpus": [gpu.model_dump() for gpu in gpus], "checks": checks}
-        write_result("gpu-test", figures, PACKAGES, options.device)
-        print(f"Please send in {RESULTS / f'gpu-test-{options.device}.json'}, also if a check failed.")
-    if failed := [name for name, figures in checks.items() if not figures["passed"]]:
+    names = [name for name in CASES if {name, name.partition("/")[0]} & set(options.only or PARTS)]
+    output = options.output or (None if options.only else RESULTS / f"gpu-test-{options.device}.json")
+    gib = _USABLE_FRACTION * gpus[0].gib if gpus else float("inf")
+    checks: Checks = {}
+    seconds: dict[str, int] = {}
+    figures = {"gpus": [gpu.model_dump() for gpu in gpus], "checks": checks, "seconds": seconds}
+    result, start = build_result("gpu-test", figures, PACKAGES, options.device), time.monotonic()
+    for name, found, took in run_cases(names, options.device, gib, len(gpus), options.timeout):
+        found = {f"{name}/{check}".rstrip("/"): one for check, one in found.items()}
+        print(*(_describe(check, one) for check, one in found.items()), sep="\n", flush=True)
+        checks |= found
+        seconds |= {name: round(took), "all": round(time.monotonic() - start)}
+        figures |= {"over_peer": compare_speeds(checks), "unfinished": sorted({*names} - {*seconds})}
+        if output:  # It is written after every case, so that an interrupted run keeps its results.
+            _replace_file(output, json.dumps(result, indent=2, sort_keys=True) + "\n")
+    for pair, ratio in compare_speeds(checks).items():
+        print(f"{pair}: {ratio} times the tokens per second")
+    print(f"{seconds['all']} s" + f". Please send in {output}, also if a check failed." * bool(output))
+    if failed := [name for name, one in checks.items() if not one.get("passed", True)]:
         sys.exit(f"failed: {', '.join(failed)}")
 
 
-def apart(part: str, device: str) -> dict[str, Any]:
-    """Run one group of checks in a subprocess, and return their results by name.
+def _build_parser() -> argparse.ArgumentParser:
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
+    parser.add_argument("--device", default="cuda", choices=["cuda", "cpu"], help="cpu: rehearse, in small")
+    parser.add_argument(
+        "--only",
+        nargs="+",
+        choices=sorted({*PARTS, *CASES}),
+        metavar="NAME",
+        help=f"parts or cases to run; only --output then writes a file\nparts: {', '.join(PARTS)}",
+    )
+    parser.add_argument("--output", type=Path, help="default: bench/results/gpu-test-DEVICE.json")
+    parser.add_argument("--timeout", type=float, default=1200, help="the seconds after which a case fails")
+    parser.add_argument("--inside", nargs=2, help=argparse.SUPPRESS)
+    return parser
 
-    If the subprocess crashes or times out, the result is a single failed check with the end of its stderr or
-    a timeout message.
+
+def run_cases(
+    names: Sequence[str], device: str, gib: float, gpus: int, timeout: float
+) -> Iterator[tuple[str, Checks, float]]:
+    """Run cases in waves, and yield each one's name, results and seconds as soon as it ends.
+
+    Args:
+        gib: the GPU memory that the cases may take together.
+        gpus: the number of GPUs, or 0 for a rehearsal on the CPU.
     """
-    with TemporaryDirectory() as folder:
+    fitting = []
+    for name in names:
+        if CASES[name].gib > gib:
+            yield name, {"": {"skipped": f"needs {CASES[name].gib} GiB, and {gib:.0f} are usable"}}, 0
+        elif 0 < gpus < CASES[name].gpus:
+            yield name, {"": {"skipped": f"needs {CASES[name].gpus} GPUs"}}, 0
+        else:
+            fitting.append(name)
+    machine = hardware()
+    width = max(1, min(machine["cores"], int(machine["memory_gib"] / _RAM_GIB_PER_CASE)))
+    for wave in plan_waves(fitting, gib, width):
+        print(f"running {', '.join(wave)} ...", flush=True)
+        threads = max(2, machine["cores"] // len(wave))
+        with TemporaryDirectory() as folder, ExitStack() as stack, ThreadPoolExecutor(len(wave)) as pool:
+            # Every case holds its lock before any starts, so that no timing can begin too early.
+            locks = {name: stack.enter_context(gpu_timing.share_gpu(Path(folder, "lock"))) for name in wave}
+            runs = [pool.submit(_run_case, name, device, locks[name], threads, timeout) for name in wave]
+            yield from (run.result() for run in as_completed(runs))
+
+
+def plan_waves(names: Sequence[str], gib: float, width: int) -> list[list[str]]:
+    """Put each case into the first wave that still has memory for it, and fewer than `width` cases."""
+    waves: list[list[str]] = []
+    for name in names:
+        for wave in waves:
+            if len(wave) < width and sum(CASES[one].gib for one in (*wave, name)) <= gib:
+                wave.append(name)
+                break
+        else:
+            waves.append([name])
+    return waves
+
+
+def _run_case(name: str, device: str, lock: int, threads: int, timeout: float) -> tuple[str, Checks, float]:
+    """Run one case in a subprocess. If it crashes or times out, its result is a single failed check."""
+    # By default, every process would start a thread and a compiler for each core.
+    limits = {"OMP_NUM_THREADS": str(threads), "TORCHINDUCTOR_COMPILE_THREADS": str(max(4, threads))}
+    environment = limits | os.environ | {gpu_timing.LOCK_VARIABLE: str(lock)}
+    # A timing also waits for the other cases of its wave, which may take their whole time.
+    timeout *= 2 if CASES[name].target.startswith("gpu_speed:") else 1
+    start = time.monotonic()
+    with TemporaryDirectory() as folder, Path(folder, "log").open("w+", errors="replace") as log:
         file = Path(folder, "checks.json")
         command = [sys.executable, "-m", "bench.gpu.gpu_test", "--device", device]
-        command += ["--inside", part, str(file)]
-        with psutil.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.PIPE, text=True) as process:
-            try:
-                _, said = process.communicate(timeout=_TIMEOUT_SECONDS)
-            except subprocess.TimeoutExpired:
-                for one in (*process.children(recursive=True), process):
-                    with suppress(psutil.NoSuchProcess):
-                        one.kill()
-                said = f"not finished after {_TIMEOUT_SECONDS} s"
-        return json.loads(file.read_text()) if file.exists() else {"all": failure(said)}
+        command += ["--inside", name, str(file)]
+        process = psutil.Popen(command, stdout=log, stderr=log, env=environment, pass_fds=[lock])
+        try:
+            ending = f"the process ended with status {process.wait(timeout)}"
+        except psutil.TimeoutExpired:
+            for one in (*process.children(recursive=True), process):
+                with suppress(psutil.NoSuchProcess):
+                    one.kill()
+            process.wait()
+            ending = f"not finished after {timeout:.0f} s"
+        finally:
+            gpu_timing.release_gpu(lock)
+        log.seek(0)
+        output = log.read()
+        found = json.loads(file.read_text()) if file.exists() else {"": failure(f"{output}\n{ending}")}
+    return name, found, time.monotonic() - start
+
+
+def _call_case(case: Case, device: str) -> Checks:
+    module, function = case.target.split(":")
+    try:
+        checks: Checks = getattr(importlib.import_module(f"bench.gpu.{module}"), function)(
+            device, **case.options
+        )
+    except Exception:
+        return {"": failure(traceback.format_exc())}
+    return checks
 
 
 def failure(output: str) -> dict[str, Any]:
-    """Build a failed check's result from the last 12 lines of its output, hiding the user's home path."""
-    return {"passed": False, "error": output.replace(str(Path.home()), "~").strip().splitlines()[-12:]}
+    """Build a failed check's result from the last 40 lines of its output, hiding the user's home path."""
+    return {"passed": False, "error": output.replace(str(Path.home()), "~").strip().splitlines()[-40:]}
 
 
-def run_part(part: str, device: str) -> dict[str, Any]:
-    """Run one group of checks in this process, and return their results by name."""
-    if part == "pipeline":
-        return pipeline(device)
-    if part == "photos-pipeline":
-        from bench.gpu.gpu_photos import save_random_autoencoder
-
-        with TemporaryDirectory() as folder:
-            save_random_autoencoder(Path(folder))
-            return pipeline(device, PHOTOS_RECIPE, "pretrain", [f"tokenizer.autoencoder={folder}"])
-    if part == "reduction":
-        from bench.gpu.gpu_reduction import reduction
-
-        return reduction(device)
-    if part in ("training", "generation"):
-        from bench.gpu import gpu_speed
-
-        return {"speed": getattr(gpu_speed, part)(device)}
-    from bench.gpu import gpu_agreement, gpu_photos
-
+def run_each(checks: Mapping[str, Callable[..., dict[str, Any]]], *arguments: str) -> Checks:
+    """Call each check with the same arguments. An exception fails only its own check."""
     found = {}
-    for name, check in (gpu_agreement if part == "networks" else gpu_photos).CHECKS.items():
+    for name, check in checks.items():
         try:
-            found[name] = check(device)
-        except Exception as error:
-            found[name] = failure(f"{type(error).__name__}: {error}")
+            found[name] = check(*arguments)
+        except Exception:
+            found[name] = failure(traceback.format_exc())
     return found
 
 
-def pipeline(
-    device: str, recipe: Path = RECIPE, stage: str = "sft", overrides: Sequence[str] = ()
-) -> dict[str, Any]:
-    """Run a recipe on the CPU and the device concurrently, and compare record counts and a stage's loss."""
-    environment = {name: value for name, value in os.environ.items() if name != "RAY_ADDRESS"}
-    with TemporaryDirectory() as folder:
-        runs = []
-        for number, kind in enumerate(("cpu", device)):
-            command = [
-                str(Path(sys.executable).with_name("nextscale")),
-                "run",
-                "--json",
-                f"--recipe={recipe}",
-                *(f"--set={override}" for override in overrides),
-            ]
-            command += [f"--home={folder}/{number}", f"--set=device={kind}", f"--set=tokens.device={kind}"]
-            with open(f"{folder}/{number}.json", "w") as out, open(f"{folder}/{number}.log", "w") as log:
-                runs.append(subprocess.Popen(command, stdout=out, stderr=log, env=environment))
-        if failed := [number for number, run in enumerate(runs) if run.wait()]:
-            return {"run": failure(Path(folder, f"{failed[0]}.log").read_text())}
-        wanted, found = (json.loads(Path(folder, f"{number}.json").read_text()) for number in (0, 1))
-        return compare_runs(wanted, found, stage)
-
-
-def compare_runs(wanted: dict[str, Any], found: dict[str, Any], stage: str = "sft") -> dict[str, Any]:
-    """Check that two outputs of `nextscale run --json` have equal record counts and similar final losses."""
-    counts = [{one["asset"]: one["counts"]["kept"] for one in run["assets"]} for run in (wanted, found)]
-    other = sorted({asset for asset, _ in counts[0].items() ^ counts[1].items()})
-    checks = {
-        "records": {"passed": found["conserved"] and not other, "assets": len(counts[1]), "differ": other}
+def compare_speeds(checks: Checks) -> dict[str, float]:
+    """Return our tokens per second over the peer's, for each pair in `COMPARED` that has passed."""
+    speeds = {name: one.get("tokens_per_second") for name, one in checks.items() if one.get("passed")}
+    return {
+        f"{ours} over {theirs}": round(own / other, 2)
+        for ours, theirs in COMPARED
+        if (own := speeds.get(ours)) and (other := speeds.get(theirs))
     }
-    cpu, own = (run["losses"][f"training/{stage}"]["last"]["loss"] for run in (wanted, found))
-    checks["loss"] = {"passed": math.isclose(own, cpu, rel_tol=LOSS_TOLERANCE), "loss": own, "on_cpu": cpu}
-    return checks
+
+
+def _describe(name: str, check: dict[str, Any]) -> str:
+    """Return one line about a check. The result file has the kernels, and more of an error."""
+    if "skipped" in check:
+        return f"  skip   {name}: {check['skipped']}"
+    shown = {key: value for key, value in check.items() if key not in ("passed", "kernels")}
+    details = check["error"][-1] if "error" in check else json.dumps(shown)
+    return f"  {'ok    ' if check['passed'] else 'FAILED'} {name}: {details}"
+
+
+def _replace_file(file: Path, text: str) -> None:
+    file.parent.mkdir(parents=True, exist_ok=True)
+    (partial := file.with_name(f"{file.name}.partial")).write_text(text, encoding="utf-8")
+    partial.replace(file)
 
 
 if __name__ == "__main__":

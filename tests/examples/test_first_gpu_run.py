@@ -54,12 +54,12 @@ def test_all_cells_run_and_show_the_results(tmp_path):
         tmp_path,
         CHECKOUT=ROOT,
         VENV=Path(sys.prefix),
-        CHECK_OPTIONS=["--device", "cpu", "--only", "generation"],
+        CHECK_OPTIONS=["--device", "cpu", "--only", "generation/text"],
         DATA_OPTIONS=[f"--{FOLDERS[one]}={tmp_path / FOLDERS[one]}" for one in ("t2i", "subject", "video")],
         RUN_OPTIONS=as_options(overrides),
     )
     printed = "".join(output.get("text", "") for output in outputs)
-    assert "ok     speed" in printed
+    assert "ok     generation/text" in printed
     titles = [output["data"].get("text/markdown", "") for output in outputs if "data" in output]
     for key in (
         "training/pretrain_large",
