@@ -4,8 +4,8 @@ In group relative policy optimisation, the policy samples a group of images for 
 an image is its reward relative to its group, and the codes of images with a positive advantage become more
 likely. Only the codes of the first scales are scored, because they decide the content and layout.
 
-Shapes: N groups, G images of a group, R rewards, B images, P scored codes of an image, K scored scales, V
-codes.
+Shapes: N groups, G images of a group, R rewards, B images, P scored codes of an image, C = B * P, K scored
+scales, V codes.
 """
 
 from __future__ import annotations
@@ -19,6 +19,7 @@ import torch
 from torch import Tensor
 
 from nextscale.model.scales import Grid
+from nextscale.model.transformer.network.kernels import compiled_on_gpu
 
 Box = tuple[float, float, float, float]
 """A box as (left, top, right, bottom), in fractions of an image's width and height."""
@@ -142,15 +143,19 @@ def policy_loss(
     Divide the returned sum by the number of scored codes, and not by the sum of weights, which may be 0.
 
     Args:
-        new_BPV: the log-probabilities of all codes under the current policy.
+        new_BPV: the logits of all codes under the current policy.
         drawn_BP: the codes that were sampled.
         old_BP: the log-probabilities of these codes when they were sampled.
         weights_K: the loss weight of each scored scale (k_t of eq. 2).
         lengths: the number of codes of each scored scale.
-        reference_BPV: the log-probabilities of the reference model, for the KL penalty.
+        reference_BPV: the logits of the reference model, for the KL penalty.
         mask_BP: which codes are scored. None scores all.
     """
-    new_BP = _gather_sampled(new_BPV, drawn_BP)
+    # A copy of the codes is compiled once, and a view again for each shape of its base.
+    tensors = [new_BPV.flatten(0, 1), drawn_BP.flatten().clone()]
+    tensors += [] if reference_BPV is None else [reference_BPV.flatten(0, 1)]
+    reduced = compiled_on_gpu(_reduce_logits, tensors[0])(objective.kl, *tensors)
+    new_BP, entropy_BP, kl_BP = (one_C.view_as(drawn_BP) for one_C in reduced)
     scored_BP = torch.ones_like(new_BP) if mask_BP is None else mask_BP.to(new_BP.dtype)
     log_ratio_BP = (new_BP - old_BP) * scored_BP
     # The axis T runs over codes or over scales. All kinds of ratio give the same gradient while the ratios
@@ -169,24 +174,37 @@ def policy_loss(
     free_BT = ratio_BT * advantages_B1
     clipped_BT = ratio_BT.clamp(1 - objective.clip, 1 + objective.clip) * advantages_B1
     gain = (torch.minimum(free_BT, clipped_BT) * weights_BT).sum()
-    if reference_BPV is None:
-        kl_BP = torch.zeros_like(new_BP)
-    elif objective.kl == "exact":
-        kl_BP = exact_kl(new_BPV, reference_BPV)
-    else:
+    if reference_BPV is not None and objective.kl == "k3":
         # Weight by the importance ratio. Otherwise the gradient would be that of the opposite divergence, and
         # biased when the samples come from an older policy.
-        ratio_BP = (new_BP - old_BP).clamp(max=_MAX_EXPONENT).exp()
-        kl_BP = ratio_BP * k3_kl(new_BP, _gather_sampled(reference_BPV, drawn_BP))
+        kl_BP = kl_BP * (new_BP - old_BP).clamp(max=_MAX_EXPONENT).exp()
     kl_sum = (kl_BP * scored_BP).sum()
     return PolicyLoss(
         loss_sum=objective.kl_weight * kl_sum - gain,
         codes=scored_BP.sum(),
         clipped=((clipped_BT < free_BT) * counts_BT).sum(),
         kl_sum=kl_sum.detach(),
-        entropy_sum=(torch.special.entr(new_BPV.detach().exp()).sum(-1) * scored_BP).sum(),
+        entropy_sum=(entropy_BP * scored_BP).sum(),
         max_log_ratio=log_ratio_BP.detach().abs().max(),
     )
+
+
+def _reduce_logits(
+    kl: str, logits_CV: Tensor, drawn_C: Tensor, reference_CV: Tensor | None = None
+) -> tuple[Tensor, Tensor, Tensor]:
+    """Return each sampled code's log-probability, and the entropy and the KL divergence at its position: [C].
+
+    This is all of the loss's work on logits. Compiled, it computes in fp32 without storing fp32 logits.
+    """
+    dtype = torch.promote_types(logits_CV.dtype, torch.float32)
+    new_CV = logits_CV.log_softmax(-1, dtype=dtype)
+    new_C, entropy_C = _gather_sampled(new_CV, drawn_C), torch.special.entr(new_CV.detach().exp()).sum(-1)
+    if reference_CV is None:
+        return new_C, entropy_C, torch.zeros_like(new_C)
+    reference_CV = reference_CV.log_softmax(-1, dtype=dtype)
+    if kl == "exact":
+        return new_C, entropy_C, exact_kl(new_CV, reference_CV)
+    return new_C, entropy_C, k3_kl(new_C, _gather_sampled(reference_CV, drawn_C))
 
 
 def exact_kl(new_BPV: Tensor, reference_BPV: Tensor) -> Tensor:

@@ -102,7 +102,9 @@ GUARDS = {
         "deepspeed.ops.__compatible_ops__": "test_deepspeed_compiles_nothing_on_a_cpu",
     },
     "jobs/common/training/optimizers/engine.py": {
-        "_foreach_norm": "test_a_step_of_photos_seldom_waits_for_the_gpu_and_has_the_losses_of_a_cpu",
+        "_foreach_mul_ _foreach_norm": (
+            "test_a_step_of_photos_seldom_waits_for_the_gpu_and_has_the_losses_of_a_cpu"
+        ),
         "_global_grad_norm": "test_a_gradient_that_is_too_large_changes_nothing",
         "_hp_mapping": "test_a_checkpoint_holds_the_whole_state_although_nothing_is_gathered",
         "_lazy_init_hp_params_optimizer_state": "test_a_restored_engine_learns_the_same_again",

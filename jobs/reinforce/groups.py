@@ -14,6 +14,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from dataclasses import dataclass, field, replace
+from itertools import chain
 
 import numpy as np
 import numpy.typing as npt
@@ -115,14 +116,21 @@ def draw(generator: Generator, section: Reinforcement, order: Order) -> tuple[Dr
 def draw_groups(
     generator: Generator, section: Reinforcement, orders: Sequence[Order]
 ) -> Iterator[tuple[Drawn, list[Image.Image]]]:
-    """Yield the result of `draw` for each order. A GPU generates as many groups at once as fit."""
+    """Yield the result of `draw` for each order."""
+    return chain.from_iterable(draw_batches(generator, section, orders))
+
+
+def draw_batches(
+    generator: Generator, section: Reinforcement, orders: Sequence[Order]
+) -> Iterator[list[tuple[Drawn, list[Image.Image]]]]:
+    """Yield the results of `draw` in order, in lists of as many groups as the device generates at once."""
     size = count_groups_at_once(generator, section, orders)
     for start in range(0, len(orders), size):
         batch, found = orders[start : start + size], dict[int, tuple[Drawn, list[Image.Image]]]()
         for schedule in dict.fromkeys(order.schedule for order in batch):
             alike = {number: order for number, order in enumerate(batch) if order.schedule == schedule}
             found |= zip(alike, _draw_batch(generator, section, list(alike.values())), strict=True)
-        yield from (found[number] for number in range(len(batch)))
+        yield [found[number] for number in range(len(batch))]
 
 
 def count_groups_at_once(generator: Generator, section: Reinforcement, orders: Sequence[Order]) -> int:

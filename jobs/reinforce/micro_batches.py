@@ -15,17 +15,22 @@ from nextscale.jobs.reinforce.settings import Reinforcement
 _USED_FRACTION = 0.25
 """The fraction of the free memory that a shared micro-batch may take.
 
-It is small, because the optimizer and the rewards are loaded later, and an update cannot be retried.
+It is small, because the optimizer and the rewards are loaded later, and running out of memory restarts
+the workers.
 """
+
+
+def saves_memory(section: Reinforcement) -> bool:
+    """Return whether the settings save memory by dividing groups or by checkpointing."""
+    return section.pictures_per_batch < section.pictures_per_prompt or section.gradient_checkpointing
 
 
 def count_merged_groups(world: World, generator: Generator, section: Reinforcement, groups: int) -> int:
     """Return how many of a worker's `groups` share a micro-batch. All workers must call this together.
 
-    The result is 1 on a CPU, and if the settings save memory by dividing groups or by checkpointing.
+    The result is 1 on a CPU, if the settings save memory, and after a GPU has run out of memory.
     """
-    saves_memory = section.pictures_per_batch < section.pictures_per_prompt or section.gradient_checkpointing
-    if world.device.type != "cuda" or saves_memory:
+    if world.device.type != "cuda" or saves_memory(section) or world.saves_memory:
         return 1
     config, schedule = generator.transformer.config, max(generator.schedules, key=lambda one: one.tokens)
     # Assume the worst usual case, which is a long prompt with an input image, in fp32.

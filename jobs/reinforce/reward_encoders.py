@@ -6,8 +6,10 @@ Shapes: B images, D width of an embedding.
 from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import lru_cache
 
+import torch
 from PIL import Image
 from torch import Tensor
 
@@ -33,14 +35,20 @@ class SharedEncoder:
         self.embedder = embedder
         self.text = lru_cache(CACHED_PROMPTS)(lambda text: embedder.texts([text])[0])
         """A function that returns the unit-length embedding [D] of a text."""
-        self._last: dict[int | None, tuple[list[Image.Image], Tensor]] = {}
+        self._last: dict[int | None, dict[int, tuple[Image.Image, Tensor]]] = {}
+        """For each side, the latest images by id, with their embeddings. The images keep their ids unique."""
 
     def images(self, images: Sequence[Image.Image], side: int | None = None) -> Tensor:
-        """Return the result of `embed`, which is reused if the previous call had the same images."""
-        # The ids are comparable because `_last` keeps its images alive.
-        if side not in self._last or list(map(id, images)) != list(map(id, self._last[side][0])):
-            self._last[side] = list(images), self.embed(images, side)
-        return self._last[side][1]
+        """Return the result of `embed`, which is reused if the latest embedding included all these images."""
+        if not all(id(image) in self._last.get(side, {}) for image in images):
+            embedded = zip(images, self.embed(images, side), strict=True)
+            self._last[side] = {id(image): (image, one_D) for image, one_D in embedded}
+        return torch.stack([self._last[side][id(image)][1] for image in images])
+
+    def embed_ahead(self, images: Sequence[Image.Image]) -> None:
+        """Embed the images of several groups together, at each side that a reward has requested so far."""
+        for side in self._last:
+            self.images(images, side)
 
     def embed(self, images: Iterable[AnyImage], side: int | None = None) -> Tensor:
         """Return the unit-length embeddings [B, D] of the images, on the CPU.
@@ -80,6 +88,13 @@ class RewardEncoders:
                 else load_encoder(place, runner=self._runner, int8=int8, setting=setting)
             )
         return self._loaded[encoder]
+
+    def embed_ahead(self, images: Sequence[Image.Image]) -> None:
+        """Let every encoder embed the images of several groups at once, before each group is scored."""
+        for encoder in self._loaded.values():
+            # The rewards meet the same error again, and report it for the group that has caused it.
+            with suppress(Exception):
+                encoder.embed_ahead(images)
 
 
 def find_semantic_encoder(settings: ReinforceSettings, inputs: Mapping[str, Sequence[str]]) -> str | None:

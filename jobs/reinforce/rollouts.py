@@ -30,11 +30,10 @@ from nextscale.jobs.common.training.process_group import World
 from nextscale.jobs.generate.generator import Ask, Generator
 from nextscale.jobs.reinforce.actors import Actors, Published, SharedBatches, publish
 from nextscale.jobs.reinforce.groups import (
-    Drawn,
     Group,
     Order,
     Panel,
-    draw_groups,
+    draw_batches,
     order_of,
     record,
     recorded,
@@ -61,12 +60,13 @@ class Rollouts:
         self._actors: Actors | None = None
         self._panel = Panel(section)
         self._judges: dict[str, Judge] = {}
+        self._encoders = RewardEncoders()
         if not section.rollout_actors:
             self._require_gpu_to_share()
             runner = Runner("cpu" if task.inference.device == "cpu" else world.device.type, task.inference)
-            encoders = RewardEncoders(runner, find_semantic_encoder(task.settings, task.inputs))
+            self._encoders = RewardEncoders(runner, find_semantic_encoder(task.settings, task.inputs))
             self._judges = {
-                n: open_judge(n, one, task.settings.vlm, runner, encoders)
+                n: open_judge(n, one, task.settings.vlm, runner, self._encoders)
                 for n, one in section.rewards.items()
             }
         elif world.rank == 0:
@@ -199,24 +199,29 @@ class Rollouts:
         """Load the stored groups, and generate, score and store the others."""
         stored = [recorded(self._task.output, order) for order in orders]
         missing = [order for order, group in zip(orders, stored, strict=True) if group is None]
-        make = partial(self._score_next, draw_groups(self._generator, self._section, missing))
+        scored = self._draw_and_score(missing)
         return [
-            group or self._create_group(order, version, make)
+            group or self._create_group(order, version, lambda _: next(scored))
             for order, group in zip(orders, stored, strict=True)
         ]
 
-    def _score_next(self, rollouts: Iterator[tuple[Drawn, Pictures]], order: Order) -> Group:
-        """Score the next of the rollouts, which answers `order`. A batch's first group gets its time."""
-        start = time.monotonic()
-        drawn, pictures = next(rollouts)
-        if self._world.device.type == "cuda" and any(
-            map(_has_own_gpu_memory, self._section.rewards.values())
-        ):
-            torch.cuda.empty_cache()  # The rollouts may have filled the GPU.
-        middle = time.monotonic()
-        group = self._panel.judge(order, drawn, lambda name: self._score(name, order.prompt, pictures))
-        seconds = {"rollout": middle - start, "reward": time.monotonic() - middle}
-        return replace(group, seconds=seconds)
+    def _draw_and_score(self, orders: Sequence[Order]) -> Iterator[Group]:
+        """Yield the scored group of each order. A batch's first group gets the time of the shared work."""
+        remaining, start = iter(orders), time.monotonic()
+        for batch in draw_batches(self._generator, self._section, orders):
+            if self._world.device.type == "cuda" and any(
+                map(_has_own_gpu_memory, self._section.rewards.values())
+            ):
+                torch.cuda.empty_cache()  # The rollouts may have filled the GPU.
+            middle = time.monotonic()
+            if len(batch) > 1:
+                self._encoders.embed_ahead([image for _, images in batch for image in images])
+            for (drawn, images), order in zip(batch, remaining, strict=False):
+                group = self._panel.judge(
+                    order, drawn, partial(self._score, prompt=order.prompt, images=images)
+                )
+                yield replace(group, seconds={"rollout": middle - start, "reward": time.monotonic() - middle})
+                start = middle = time.monotonic()
 
     def _from_actors(self, number: int) -> list[Group]:
         """Return the scored GRPO groups of rollout round `number`, once the Ray actors have generated them.
@@ -283,6 +288,7 @@ class Rollouts:
     def close(self) -> None:
         """Stop the actors and the reward plug-ins, and cancel the threads that wait for them."""
         self._judges.clear()  # this ends the plug-ins' processes
+        self._encoders = RewardEncoders()
         if self._actors:
             self._actors.close()
         self._drawing.shutdown(cancel_futures=True)

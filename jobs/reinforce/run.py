@@ -58,7 +58,7 @@ from nextscale.jobs.common.training.reporting.run_files import SCALE_METRIC
 from nextscale.jobs.common.vlm.settings import SPEED_ONLY
 from nextscale.jobs.generate.generator import of_images
 from nextscale.jobs.reinforce.groups import PRECISION_KEY, Group, Order, draw_groups, order_of
-from nextscale.jobs.reinforce.micro_batches import count_merged_groups
+from nextscale.jobs.reinforce.micro_batches import count_merged_groups, saves_memory
 from nextscale.jobs.reinforce.policy import start_generator, start_policy, trained, with_weights
 from nextscale.jobs.reinforce.prompts import Prompt
 from nextscale.jobs.reinforce.rollouts import Rollouts
@@ -73,7 +73,7 @@ from nextscale.jobs.train.held_out.prose import ProseWatch, is_prose_measured
 from nextscale.model.grpo import Objective, PolicyLoss, add_losses, combined_advantages, policy_loss
 from nextscale.model.hub import PIN
 from nextscale.model.portable_ops import copy_to_device
-from nextscale.model.transformer.generation.scoring import code_log_probabilities
+from nextscale.model.transformer.generation.scoring import lay_out_images
 from nextscale.model.transformer.loss import LossReport
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.network.adapter import adapted
@@ -114,7 +114,9 @@ def run(spec: JobSpec[ReinforceSettings], report: Reporter) -> Manifest:
         advice = partial(
             for_batches, "reinforcement", "pictures_per_batch", at_once, section.gradient_checkpointing
         )
-        run_loop(reinforce, task, section.workers, spec.resources, spec.output, report, None, actors, advice)
+        fills_gpu = section.prompts_per_step > 1 and not saves_memory(section)
+        place = spec.resources, spec.output, report
+        run_loop(reinforce, task, section.workers, *place, None, actors, advice, fills_gpu)
     figures = {"text_tokenizer": spec.settings.model.text_tokenizer.partition(PIN)[0], INPUTS: inputs}
     return commit_training(spec, report, "Rewards", "mean reward per step", **figures)
 
@@ -332,12 +334,13 @@ class GrpoTrainer:
         section, schedule = self._section, batch.order.schedule
         lengths = schedule.lengths[: section.scales]
         contexts = batch.contexts or [batch.order.context] * len(batch.codes_BN)
-        scored = contexts, batch.codes_BN, schedule, of_images(section.sampling), len(lengths)
-        new_BPV = code_log_probabilities(model, *scored, self._multiple or 1)
+        sampling, multiple = of_images(section.sampling), self._multiple or 1
+        scored = lay_out_images(model, contexts, batch.codes_BN, schedule, sampling, len(lengths), multiple)
         reference_BPV = None
         if self._reference is not None:
             with torch.no_grad(), adapted(model, on=False):
-                reference_BPV = code_log_probabilities(self._reference, *scored, self._multiple or 1)
+                reference_BPV = scored.compute_logits(self._reference)
+        new_BPV = scored.compute_logits(model)
         weights_K = scale_weights(schedule, section.scale_reweight)[: len(lengths)]
         # Scale the weights to a mean of 1 per code, so that `kl_weight` means the same at every resolution.
         weights_K = weights_K / np.average(weights_K, weights=lengths)
@@ -346,7 +349,7 @@ class GrpoTrainer:
             copy_to_device(torch.tensor(batch.codes_BN[:, : sum(lengths)]), new_BPV.device),
             batch.old_BP,
             batch.advantages_B,
-            copy_to_device(torch.tensor(weights_K, dtype=new_BPV.dtype), new_BPV.device),
+            copy_to_device(torch.tensor(weights_K, dtype=torch.float32), new_BPV.device),
             lengths,
             Objective(section.ratio, section.clip, section.kl_weight, section.kl),
             reference_BPV,

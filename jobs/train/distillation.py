@@ -14,17 +14,24 @@ Shapes: T positions of a pack, P supervised positions, X those of the texts, V t
 
 from __future__ import annotations
 
+from collections.abc import Sequence
 from dataclasses import replace
 
 import torch
+from torch import Tensor
 
 from nextscale.infra.families import TEXT_ONLY
 from nextscale.jobs.common.models.load import load_language_model
 from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.common.models.text_loading import load_text
+from nextscale.jobs.common.training.precision import how_to_compute
 from nextscale.jobs.train.loader import Batch
-from nextscale.model.transformer.loss import MAX_LOGITS
+from nextscale.model.portable_ops import copy_to_device
+from nextscale.model.transformer.loss import count_chunk_positions
 from nextscale.model.transformer.sequence.layout import IGNORED, PackedBatch, TextPart, pack
+
+MAX_POSITIONS = 2**14
+"""The number of text positions from which the teacher takes no further pack into a forward pass."""
 
 
 class Teacher:
@@ -38,28 +45,52 @@ class Teacher:
         self._model, self._weight, self._device = loaded.to(device, dtype).eval(), weight, device
 
     @torch.no_grad()
-    def annotate(self, batch: Batch) -> PackedBatch:
-        """Return a batch's sequence with the weights and the gradient offsets of its text-only documents."""
-        packed, config = batch.packed, self._model.config
-        documents = zip(packed.spans, batch.families, strict=True)
-        spans = [span for span, family in documents if family in TEXT_ONLY]
-        if not spans:
-            return packed
-        places = torch.cat([torch.arange(*span) for span in spans])
-        weights_T, is_learnt = packed.weights_T.clone(), packed.targets_T[places] != IGNORED
-        weights_T[places] *= self._weight
-        places_X = places[is_learnt]
-        texts = pack([[TextPart(packed.tokens_T[start:end].numpy())] for start, end in spans], config)
-        hidden_XE = self._model.hidden(texts.to(self._device))[is_learnt.to(self._device)]
-        head_VE = self._model.lm_head.weight
-        expected_XE = torch.cat(
-            [
-                (part @ head_VE.T).float().softmax(-1).to(head_VE.dtype) @ head_VE
-                for part in torch.split(hidden_XE, max(1, MAX_LOGITS // len(head_VE)))
-            ]
-        )
-        offsets_XE = head_VE[packed.targets_T[places_X].to(self._device)].float() - expected_XE
-        supervised_P = packed.supervised.places_P
-        offsets_PE = offsets_XE.new_zeros(len(supervised_P), config.hidden)
-        offsets_PE[torch.searchsorted(supervised_P, places_X).to(self._device)] = offsets_XE
-        return replace(packed, weights_T=weights_T, offsets_PE=offsets_PE)
+    def annotate(self, batches: Sequence[Batch]) -> list[PackedBatch]:
+        """Return the batches' sequences with the weights and gradient offsets of their text-only documents.
+
+        The texts of several batches share a forward pass. Nothing waits for a GPU.
+        """
+        found = [batch.packed for batch in batches]
+        waiting: dict[int, list[tuple[int, int]]] = {}
+        for number, batch in enumerate(batches):
+            documents = zip(batch.packed.spans, batch.families, strict=True)
+            if spans := [span for span, family in documents if family in TEXT_ONLY]:
+                waiting[number] = spans
+            positions = sum(stop - start for own in waiting.values() for start, stop in own)
+            if waiting and (positions >= MAX_POSITIONS or number == len(batches) - 1):
+                annotated = self._annotate_together([found[n] for n in waiting], list(waiting.values()))
+                for index, packed in zip(waiting, annotated, strict=True):
+                    found[index] = packed
+                waiting = {}
+        return found
+
+    def _annotate_together(
+        self, packs: Sequence[PackedBatch], spans: Sequence[Sequence[tuple[int, int]]]
+    ) -> list[PackedBatch]:
+        """Annotate packs in one forward pass, given the spans of each pack's text-only documents."""
+        places = [torch.cat([torch.arange(*span) for span in own]) for own in spans]
+        targets = [one.targets_T[own] for one, own in zip(packs, places, strict=True)]
+        texts = [one.tokens_T[slice(*span)] for one, own in zip(packs, spans, strict=True) for span in own]
+        counts = [int((own != IGNORED).sum()) for own in targets]
+        offsets = torch.split(self._compute_offsets(texts, torch.cat(targets)), counts)
+        found = []
+        for packed, own, offsets_XE in zip(packs, places, offsets, strict=True):
+            weights_T, supervised_P = packed.weights_T.clone(), packed.supervised.places_P
+            weights_T[own] *= self._weight
+            rows_X = torch.searchsorted(supervised_P, own[packed.targets_T[own] != IGNORED])
+            offsets_PE = offsets_XE.new_zeros(len(supervised_P), offsets_XE.shape[1])
+            offsets_PE.index_copy_(0, copy_to_device(rows_X, self._device), offsets_XE)
+            found.append(replace(packed, weights_T=weights_T, offsets_PE=offsets_PE))
+        return found
+
+    def _compute_offsets(self, texts: Sequence[Tensor], targets_T: Tensor) -> Tensor:
+        """Return `W[target] - p W` [X, E] at the positions of the joined texts that have a target."""
+        multiple, head_VE = how_to_compute(self._device)[1] or 1, self._model.lm_head.weight
+        length = len(targets_T) + -len(targets_T) % multiple
+        batch = pack([[TextPart(ids.numpy())] for ids in texts], self._model.config, length)
+        places_X = (targets_T != IGNORED).nonzero()[:, 0]
+        hidden_XE = self._model.hidden(batch.to(self._device))[copy_to_device(places_X, self._device)]
+        chunks = torch.split(hidden_XE, count_chunk_positions(len(head_VE), self._device))
+        # A softmax of half precision computes in fp32 by itself.
+        expected_XE = torch.cat([(chunk @ head_VE.T).softmax(-1) @ head_VE for chunk in chunks])
+        return head_VE[copy_to_device(targets_T[places_X], self._device)].float() - expected_XE

@@ -124,6 +124,7 @@ def run(
             report,
             stage.min_workers,
             less_memory=advice,
+            fills_gpu=stage.packs_per_step > 1 or stage.gradient_checkpointing,
         )
     tokens = read_table(storage.join(spec.output, METRICS), ["tokens"])["tokens"]
     return commit_training(

@@ -239,7 +239,8 @@ class Stage(Section):
     gradient_checkpointing: bool = False
     """Whether to recompute activations in the backward pass, for far less memory and a third more compute.
 
-    If omitted, it is turned on when the GPUs need it.
+    If omitted, it is turned on when the GPUs need it. A GPU then recomputes only as many layers as its memory
+    requires.
     """
     compile: bool = False
     """Whether to compile the layers on CPUs too. On GPUs they are always compiled.

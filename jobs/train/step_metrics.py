@@ -31,7 +31,7 @@ def average_losses(world: World, batches: Sequence[Batch], reports: Sequence[Los
     groups = scales + 1  # group 0 is text
     sums_NFS = torch.zeros(2, len(FAMILIES), groups, dtype=torch.float64)  # losses, then tokens
     total = torch.zeros(4, dtype=torch.float64)  # weighted loss, weight, positions, FLOPs
-    for batch, report in zip(batches, _copy_to_cpu(reports), strict=True):
+    for batch, report in zip(batches, reports, strict=True):
         packed, weight = batch.packed, float(report.weight_sum)
         if not weight:
             continue
@@ -43,7 +43,9 @@ def average_losses(world: World, batches: Sequence[Batch], reports: Sequence[Los
             sums_FS.view(-1).index_add_(0, group_P, values_P)
         loss = float(report.loss_sum)
         total += torch.tensor([loss, weight, packed.spans[-1][1], batch.flops], dtype=torch.float64)
-    return _mean_losses(world.sum(sums_NFS), world.sum(total))
+    # Each reduction is a round trip to the GPU, so both sums share one.
+    reduced = world.sum(torch.cat([total, sums_NFS.flatten()]))
+    return _mean_losses(reduced[len(total) :].view_as(sums_NFS), reduced[: len(total)])
 
 
 def measure_expert_loads(world: World, reports: Sequence[LossReport]) -> Row:
@@ -58,7 +60,7 @@ def list_document_losses(
     """Return the family and the losses of each document in this process's batches, except in spare ones."""
     return [
         pair
-        for batch, report in zip(batches, _copy_to_cpu(reports), strict=True)
+        for batch, report in zip(batches, reports, strict=True)
         if report.weight_sum
         for pair in zip(batch.families, _sum_by_document(batch, report), strict=True)
     ]
@@ -77,13 +79,6 @@ def by_modality(row: Mapping[str, float | None]) -> dict[str, float]:
     if "loss/text" in known:
         found["text"] = known["loss/text"]
     return found
-
-
-def _copy_to_cpu(reports: Sequence[LossReport]) -> list[LossReport]:
-    """Copy the losses of all reports to the CPU in one transfer, because each transfer waits for the GPU."""
-    rows = [torch.cat([one.loss_sum[None], one.weight_sum[None], one.losses_P]).detach() for one in reports]
-    copies = torch.split(torch.cat(rows).cpu(), [len(row) for row in rows])
-    return [LossReport(row[0], row[1], row[2:]) for row in copies]
 
 
 def _sum_by_document(batch: Batch, report: LossReport) -> list[DocumentLoss]:

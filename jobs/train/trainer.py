@@ -65,10 +65,15 @@ from nextscale.jobs.train.step_metrics import (
 )
 from nextscale.model.text import list_marker_ids
 from nextscale.model.transformer.model import NextScaleTransformer
+from nextscale.model.transformer.network.kernels import is_compiler_on
 from nextscale.model.transformer.network.lora import SCALE, is_lora
 from nextscale.model.transformer.network.token_rows import locate_row
 
 _WARMUP_STEPS = 20
+
+COMPILING = (
+    "the first step waits for torch's compiler; later stages and runs reuse the kernels that it caches"
+)
 
 MOST_NAMED = 5
 """The maximum number of packs that a divergence error lists, since a step can have thousands."""
@@ -111,6 +116,9 @@ class StageTrainer:
         weight = task.settings.distillation
         self._teacher = Teacher(task.settings.model, weight, world.device, dtype) if weight else None
 
+        if self.model.model.pieces and is_compiler_on():
+            world.log(COMPILING)
+
         # These watch the training, and never change the weights.
         self.ceiling = LossCeiling(self.model.config.text_vocabulary + self.model.config.codebook_size)
         self._held_out = HeldOutEvaluator(world, task, self._engine, self._loader, self.checkpoints)
@@ -120,7 +128,7 @@ class StageTrainer:
     def step(self, step: int, data: list[Batch], most_norm: float) -> Row:
         """Run one training step. Then generate samples if due, and the held-out loss before a checkpoint."""
         stage, rate = self._stage, learning_rate_of(self._stage, step)
-        packed = [self._teacher.annotate(batch) if self._teacher else batch.packed for batch in data]
+        packed = self._teacher.annotate(data) if self._teacher else [batch.packed for batch in data]
         weights = torch.stack([batch.weights_T.sum(dtype=torch.float64) for batch in packed]).sum()
         total_weight = float(self._world.sum(weights))
         # At a learning rate of 0, a negative limit skips every update. A zero update would turn -0 into 0.
@@ -260,6 +268,7 @@ class StageTrainer:
             embedding_rate=embedding_rate,
             optimizer=stage.optimizer,
             threads=self._loader.max_batches_per_pack,
+            max_pack=stage.packing.max_tokens,
         )
 
 

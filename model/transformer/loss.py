@@ -2,7 +2,8 @@
 
 The forward pass handles the positions in chunks, computing logits, losses and also the gradients of the
 weighted sum. A chunk's logits are therefore computed once and then discarded, and the backward pass only
-scales the gradients. Losses and the heads' gradients are summed in fp32, whatever the dtype of the weights.
+scales the gradients. The logits are stored in the dtype of the hidden states. On a GPU, torch's compiler
+fuses their softmax, loss and gradient, which it computes in fp32. Losses and gradients are summed in fp32.
 
 In fp16, the loss scale and the division by the step's weight arrive only in the backward pass. Until then the
 gradients stay in fp32, because those of an unnormalised sum would overflow at any loss scale.
@@ -10,14 +11,15 @@ gradients stay in fp32, because those of an unnormalised sum would overflow at a
 The loss is returned as a sum and a sum of weights, so that ranks with different packs can normalise by the
 global sum.
 
-Shapes: P supervised positions, p positions of one chunk, E hidden width, V rows of a head or of all heads
-together, L layers, X experts.
+Shapes: P supervised positions, p positions of one chunk, E hidden width, V rows of all heads together, v
+rows of a part of a head, L layers, X experts.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from itertools import accumulate, pairwise
 from typing import Any
 
 import torch
@@ -25,26 +27,19 @@ from torch import Tensor, nn
 from torch.autograd.function import once_differentiable
 
 from nextscale.model.autocast import suspend_autocast
+from nextscale.model.transformer.network.kernels import compiled_on_gpu
 from nextscale.model.transformer.network.token_rows import TokenRows
 
-MAX_LOGITS = 2**24
-"""The maximum number of logits in memory at once on a CPU: 64 MiB in fp32."""
+MAX_LOGITS = 2**23
+"""The maximum number of logits in a chunk on a CPU. With their gradients, they take 64 MiB in fp32."""
 MAX_LOGITS_GPU = 2**28
-"""The maximum number of logits in memory at once on a GPU.
+"""The maximum number of logits in a chunk on a GPU.
 
 Chunks must be large enough for their matrix products to outweigh the cost of adding to the heads' gradients.
 """
-_ROWS = 2**14
-"""The number of vocabulary rows of an output head whose gradient is computed at once in half precision.
 
-Each such slice is added to the head's fp32 gradient before the next is computed.
-"""
-
-_ALIGNED = 8
-"""The number of which a head's rows must be a multiple for fast products on a GPU.
-
-Tensor cores are fast only if rows start at multiples of 16 bytes, which is 8 numbers in half precision.
-"""
+_ALIGNED = 64
+"""The multiple to which the rows of the heads are padded, because tensor cores are slow at other sizes."""
 
 _FP16_PEAK = 2.0**15
 """The value to which the largest possible gradient of a logit is raised in fp16.
@@ -68,6 +63,8 @@ class LossReport:
     """The unweighted fp32 loss of each supervised position, without a gradient, for computing metrics."""
     loads_LX: Tensor | None = None
     """The number of non-padding positions that each expert of each layer processed. None for a dense model.
+
+    For joined packs, the rows of each pack follow those of the pack before it.
     """
 
 
@@ -112,9 +109,8 @@ def weighted_loss(
     def loss(hidden_PE: Tensor, *heads_VE: Tensor) -> Any:
         *others_VE, last_VE = heads_VE
         used_VE = [*others_VE, last_VE if rows == slice(None) else last_VE[rows]]
-        parts_VE = [part_VE for head_VE in used_VE for part_VE in _split_aligned(head_VE.to(hidden_PE.dtype))]
         with suspend_autocast(hidden_PE):
-            return _WeightedCrossEntropy.apply(hidden_PE, targets_P, weights_P, learning, *parts_VE)
+            return _WeightedCrossEntropy.apply(hidden_PE, targets_P, weights_P, learning, *used_VE)
 
     loss_sum, losses_P = _call_with_gathered_weights(heads, hidden_PE, loss)
     return LossReport(loss_sum, weights_P.sum(), losses_P)
@@ -136,16 +132,10 @@ def _call_with_gathered_weights(
     return first(hidden_PE, inside)
 
 
-def _split_aligned(head_VE: Tensor) -> Sequence[Tensor]:
-    """Split a head's weight on a GPU into a multiple of 8 rows and the remainder, to multiply separately.
-
-    The visual head has two more rows than there are codes. In one product, those two would slow down all
-    others.
-    """
-    rest = len(head_VE) % _ALIGNED
-    if not head_VE.is_cuda or rest in (0, len(head_VE)):
-        return [head_VE]
-    return torch.split(head_VE, [len(head_VE) - rest, rest])
+def count_chunk_positions(vocabulary: int, device: torch.device) -> int:
+    """Return the number of positions whose logits over a vocabulary are computed at once on a device."""
+    size = max(1, (MAX_LOGITS if device.type == "cpu" else MAX_LOGITS_GPU) // vocabulary)
+    return size - size % _ALIGNED or size
 
 
 class _WeightedCrossEntropy(torch.autograd.Function):
@@ -157,31 +147,46 @@ class _WeightedCrossEntropy(torch.autograd.Function):
 
     @staticmethod
     def forward(
-        ctx: Any, hidden_PE: Tensor, targets_P: Tensor, weights_P: Tensor, learning: bool, *heads_VE: Tensor
+        ctx: Any, hidden_PE: Tensor, targets_P: Tensor, weights_P: Tensor, learning: bool, *parts_vE: Tensor
     ) -> tuple[Tensor, Tensor]:
-        needs_hidden, _, _, _, *needs_heads = (learning and needed for needed in ctx.needs_input_grad)
-        losses_P = hidden_PE.new_empty(len(hidden_PE), dtype=torch.float32)
-        ctx.dtype, ctx.gain, kept, gained_P = hidden_PE.dtype, None, hidden_PE.dtype, weights_P
+        needs_hidden, _, _, _, *needs_parts = (learning and needed for needed in ctx.needs_input_grad)
+        head_VE, bounds = _join_parts(parts_vE, hidden_PE.dtype)
+        ctx.dtypes, ctx.gain, gained_P = [x.dtype for x in (hidden_PE, *parts_vE)], None, weights_P
         if hidden_PE.dtype == torch.float16 and len(weights_P):
             ctx.gain = _FP16_PEAK / weights_P.max().clamp(min=1)
-            kept, gained_P = torch.float32, weights_P * ctx.gain
-        grad_PE = torch.empty_like(hidden_PE, dtype=kept) if needs_hidden else None
-        grads_VE = [
-            torch.zeros_like(head_VE, dtype=torch.float32) if needed else None
-            for head_VE, needed in zip(heads_VE, needs_heads, strict=True)
-        ]
-        for piece, logits_pV in _logits(hidden_PE, heads_VE):
-            losses_P[piece] = _differentiate(logits_pV, targets_P[piece], gained_P[piece])
-            parts = [
-                part_pV.to(hidden_PE.dtype)  # Convert each part separately, so that its rows are aligned.
-                for part_pV in torch.split(logits_pV, [len(h) for h in heads_VE], dim=1)
-            ]
+            gained_P = weights_P * ctx.gain
+        grad_PE = torch.zeros_like(hidden_PE, dtype=torch.float32) if needs_hidden else None
+        # A part's gradient is computed for the aligned rows around the part. A frozen part has none.
+        blocks: list[tuple[slice, Tensor]] = []
+        grads_vE: list[Tensor | None] = [None] * len(parts_vE)
+        for number, (start, stop) in enumerate(bounds):
+            if needs_parts[number]:
+                first, last = start - start % _ALIGNED, stop + -stop % _ALIGNED
+                block_vE = head_VE.new_zeros(last - first, head_VE.shape[1], dtype=torch.float32)
+                blocks.append((slice(first, last), block_vE))
+                grads_vE[number] = block_vE[start - first : stop - first]
+
+        def process_chunk(chunk: slice) -> Tensor:
+            logits_pV = hidden_PE[chunk] @ head_VE.T
+            logits_pV[:, bounds[-1][1] :].fill_(-torch.inf)
+            # As views, the arguments would be compiled for their offsets and for the shapes of their bases.
+            targets_p, weights_p = targets_P[chunk].clone(), gained_P[chunk].clone()
+            if not (needs_hidden or blocks):
+                losses_p: Tensor = compiled_on_gpu(_compute_losses, logits_pV)(logits_pV, targets_p)
+                return losses_p
+            differentiate = compiled_on_gpu(_differentiate, logits_pV)
+            losses_p, grad_pV, at_targets_p = differentiate(logits_pV, targets_p, weights_p)
+            grad_pV.scatter_(1, targets_p[:, None], at_targets_p[:, None])
             if grad_PE is not None:
-                grad_PE[piece] = sum(_product(p, h).float() for p, h in zip(parts, heads_VE, strict=True))
-            for part_pV, grad_VE in zip(parts, grads_VE, strict=True):
-                if grad_VE is not None:
-                    _add_product(grad_VE, part_pV, hidden_PE[piece])
-        ctx.save_for_backward(grad_PE, *(None if g is None else g.to(kept) for g in grads_VE))
+                _add_product(grad_PE[chunk], grad_pV, head_VE)
+            for rows, block_vE in blocks:
+                _add_product(block_vE, grad_pV[:, rows].T, hidden_PE[chunk])
+            return losses_p
+
+        size = count_chunk_positions(len(head_VE), hidden_PE.device)
+        chunks = [process_chunk(slice(at, at + size)) for at in range(0, len(hidden_PE), size)]
+        losses_P = torch.cat(chunks) if chunks else hidden_PE.new_empty(0, dtype=torch.float32)
+        ctx.save_for_backward(grad_PE, *grads_vE)
         ctx.mark_non_differentiable(losses_P)
         ctx.set_materialize_grads(False)
         return (losses_P * weights_P).sum(), losses_P
@@ -192,8 +197,8 @@ class _WeightedCrossEntropy(torch.autograd.Function):
         if upstream is not None and ctx.gain is not None:
             upstream = upstream / ctx.gain
         grads = [
-            None if g is None or upstream is None else _scale(g, upstream, ctx.dtype)
-            for g in ctx.saved_tensors
+            None if grad is None or upstream is None else _scale(grad, upstream, dtype)
+            for grad, dtype in zip(ctx.saved_tensors, ctx.dtypes, strict=True)
         ]
         return grads[0], None, None, None, *grads[1:]
 
@@ -203,48 +208,43 @@ def _scale(gradient: Tensor, factor: Tensor, dtype: torch.dtype) -> Tensor:
     return torch.mul(gradient, factor, out=torch.empty_like(gradient, dtype=dtype))
 
 
-def _logits(hidden_PE: Tensor, heads_VE: Sequence[Tensor]) -> Iterator[tuple[slice, Tensor]]:
-    """Yield each chunk of positions as a slice with its fp32 logits [p, V]. All chunks reuse one buffer."""
-    limit = MAX_LOGITS if hidden_PE.device.type == "cpu" else MAX_LOGITS_GPU
-    vocabulary = sum(map(len, heads_VE))
-    size = max(1, min(len(hidden_PE), limit // vocabulary))
-    buffer_pV = hidden_PE.new_empty(size, vocabulary, dtype=torch.float32)
-    for at in range(0, len(hidden_PE), size):
-        piece = slice(at, at + size)
-        hidden_pE = hidden_PE[piece]
-        logits_pV = buffer_pV[: len(hidden_pE)]
-        if len(heads_VE) == 1 and hidden_pE.dtype == torch.float32:
-            yield piece, torch.mm(hidden_pE, heads_VE[0].T, out=logits_pV)
-        else:
-            yield piece, torch.cat([_product(hidden_pE, head_VE.T) for head_VE in heads_VE], 1, out=logits_pV)
+def _join_parts(parts_vE: Sequence[Tensor], dtype: torch.dtype) -> tuple[Tensor, list[tuple[int, int]]]:
+    """Copy the parts of the heads into one matrix [V, E], padded with zeros, and return each part's rows.
+
+    The copy costs far less than joining the parts' logits would.
+    """
+    bounds = list(pairwise(accumulate(map(len, parts_vE), initial=0)))
+    used, width = bounds[-1][1], parts_vE[0].shape[1]
+    head_VE = parts_vE[0].new_empty(used + -used % _ALIGNED, width, dtype=dtype)
+    for part_vE, (start, stop) in zip(parts_vE, bounds, strict=True):
+        head_VE[start:stop] = part_vE
+    head_VE[used:].zero_()
+    return head_VE, bounds
 
 
-def _differentiate(logits_pV: Tensor, targets_p: Tensor, weights_p: Tensor) -> Tensor:
-    """Return the cross-entropy [p] of each position, and overwrite the logits with the weighted gradient."""
-    targets_p1 = targets_p[:, None]
-    logits_pV -= logits_pV.amax(dim=1, keepdim=True)
-    chosen_p = logits_pV.gather(1, targets_p1)[:, 0]
-    sums_p = logits_pV.exp_().sum(dim=1)
-    logits_pV *= (weights_p / sums_p)[:, None]
-    logits_pV.scatter_add_(1, targets_p1, -weights_p[:, None])
-    return sums_p.log() - chosen_p
+def _compute_losses(logits_pV: Tensor, targets_p: Tensor) -> Tensor:
+    """Return the fp32 cross-entropy [p] of each position."""
+    return -logits_pV.log_softmax(1, dtype=torch.float32).gather(1, targets_p[:, None])[:, 0]
 
 
-def _product(a: Tensor, b: Tensor) -> Tensor:
-    """Multiply two matrices, with an fp32 result on a GPU, so that it is not rounded to half precision."""
-    # Memory estimates use the meta device as a GPU.
-    if (a.is_cuda or a.is_meta) and a.dtype != torch.float32:
-        return torch.mm(a, b, out_dtype=torch.float32)
-    if a.dtype == torch.float16:  # A CPU has no `out_dtype`, and the sum would overflow in fp16.
-        return torch.mm(a.float(), b.float())
-    return torch.mm(a, b)
+def _differentiate(logits_pV: Tensor, targets_p: Tensor, weights_p: Tensor) -> tuple[Tensor, Tensor, Tensor]:
+    """Return the losses [p], the weighted gradient [p, V] of the other logits, and that [p] of the targets.
+
+    The caller writes the third result into the second. Here, that would keep the compiler from fusing.
+    """
+    log_pV = logits_pV.log_softmax(1, dtype=torch.float32)
+    chosen_p = log_pV.gather(1, targets_p[:, None])[:, 0]
+    grad_pV, at_targets_p = log_pV.exp_().mul_(weights_p[:, None]), chosen_p.expm1() * weights_p
+    return -chosen_p, grad_pV.to(logits_pV.dtype), at_targets_p.to(logits_pV.dtype)
 
 
-def _add_product(grad_VE: Tensor, part_pV: Tensor, hidden_pE: Tensor) -> None:
-    """Add one chunk's contribution to the gradient of a head's weight, in fp32."""
-    if hidden_pE.dtype == torch.float32:
-        grad_VE.addmm_(part_pV.T, hidden_pE)
-        return
-    tiles = zip(torch.split(grad_VE, _ROWS), torch.split(part_pV, _ROWS, dim=1), strict=True)
-    for grad_vE, part_pv in tiles:
-        grad_vE += _product(part_pv.T, hidden_pE)
+def _add_product(total: Tensor, left: Tensor, right: Tensor) -> None:
+    """Add the product of two matrices to an fp32 matrix in place."""
+    if left.dtype == torch.float32:
+        total.addmm_(left, right)
+    elif left.is_cuda:
+        torch.addmm(total, left, right, out_dtype=torch.float32, out=total)
+    elif left.dtype == torch.float16 and not left.is_meta:  # The product would overflow in fp16.
+        total.addmm_(left.float(), right.float())
+    elif not left.is_meta:  # Memory estimates use the meta device as a GPU, which allocates nothing here.
+        total += left @ right

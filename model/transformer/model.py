@@ -28,7 +28,8 @@ from nextscale.model.transformer.network.extra_inputs import WINDOW_CELLS, Extra
 from nextscale.model.transformer.network.lora import add_factors, merge_lora
 from nextscale.model.transformer.network.token_rows import copy_rows, merge_rows
 from nextscale.model.transformer.network.visual import VisualEmbedding
-from nextscale.model.transformer.sequence.layout import PADDING, PackedBatch
+from nextscale.model.transformer.sequence.joining import list_pack_spans
+from nextscale.model.transformer.sequence.layout import PackedBatch
 from nextscale.model.transformer.sequence.passes import PASS_WINDOW_CELLS, PassInputs
 from nextscale.model.transformer.sequence.positions import rotations
 
@@ -89,8 +90,8 @@ class NextScaleTransformer(nn.Module):
     def pack_loss(self, batch: PackedBatch) -> LossReport:
         """Compute the weighted cross-entropy of a pack, with logits only at supervised positions, in chunks.
 
-        With experts, the gradient also balances their loads within the pack, so that it does not matter which
-        process has which packs. The value of the loss stays the cross-entropy, as for a dense model.
+        With experts, the gradient also balances their loads within each pack, so that it does not matter
+        which packs are joined or which process has them. The value of the loss stays the cross-entropy.
         """
         routings: list[Tensor] = []
         with in_loss():
@@ -101,9 +102,13 @@ class NextScaleTransformer(nn.Module):
             report = replace(report, loss_sum=report.loss_sum + (pull - pull.detach()))
         if not routings:
             return report
-        uneven, loads_LX = balance(torch.stack(routings), batch.document_T != PADDING)
-        pull = BALANCE_WEIGHT * report.weight_sum * (uneven - uneven.detach())
-        return replace(report, loss_sum=report.loss_sum + pull, loads_LX=loads_LX)
+        loss_sum, loads, routing_LTKA = report.loss_sum, [], torch.stack(routings)
+        for start, stop in list_pack_spans(batch):
+            uneven, loads_LX = balance(routing_LTKA[:, start:stop])
+            weight = batch.weights_T[start:stop].sum()
+            loss_sum = loss_sum + BALANCE_WEIGHT * weight * (uneven - uneven.detach())
+            loads.append(loads_LX)
+        return replace(report, loss_sum=loss_sum, loads_LX=torch.cat(loads))
 
     def _cross_entropy(self, hidden_PE: Tensor, batch: PackedBatch) -> LossReport:
         """Compute the weighted cross-entropy of the supervised positions from their hidden states.
@@ -147,7 +152,7 @@ class NextScaleTransformer(nn.Module):
             # selected position.
             needs_all = self.config.experts or self.model.pieces
             found: Tensor = self.model(*inputs, note, None if needs_all else places_P)
-            return found[places_P] if needs_all else found
+            return found.index_select(0, places_P) if needs_all else found
 
         if not self.config.prefix_rank:
             return states(note)

@@ -79,6 +79,8 @@ def compute_on_cpu(operation: Any, args: Any, kwargs: Any) -> Any:
     """Run an operator on CPU tensors, even if only GPUs implement it for these arguments."""
     if operation is aten.mm.dtype:  # only GPUs have it
         return torch.mm(args[0].to(args[2]), args[1].to(args[2]))
+    if operation is aten.addmm.dtype_out:
+        return torch.addmm(*(x.to(args[3]) for x in args[:3]), **kwargs)
     if operation in (aten._upsample_bilinear2d_aa.default, aten._upsample_bicubic2d_aa.default):
         return operation(args[0].float(), *args[1:], **kwargs).to(args[0].dtype)  # only GPUs have it in bf16
     if operation in _PRODUCTS and args[0].dtype == torch.float16:  # Most CPUs are far slower in fp16.

@@ -143,7 +143,6 @@ class PretendGpu:
         """Let this thread put tensors on the GPU. Every call of torch is slower meanwhile."""
         operators = _Operators(self)
         with (
-            patch("torch.nn.attention.flex_attention.create_block_mask", _create_block_mask),
             patch("torch.nn.attention.flex_attention.flex_attention", _flex_attention),
             patch("torch._C._group_tensors_by_device_and_dtype", _group_tensors),
             patch.dict(
@@ -320,13 +319,7 @@ def _group_tensors(
     return {(lists[0][0].device, dtype): (lists, indices) for (_, dtype), (lists, indices) in groups}
 
 
-def _create_block_mask(
-    rule: Any, _batch: Any, _heads: Any, queries: int, keys: int, **options: Any
-) -> Tensor:
-    """Return FlexAttention's mask as a dense tensor [queries, keys]."""
-    query, key = (torch.arange(length, device=options["device"]) for length in (queries, keys))
-    return rule(None, None, query[:, None], key[None, :])
-
-
-def _flex_attention(*heads: Tensor, block_mask: Tensor, kernel_options: Any = None, **options: Any) -> Tensor:
-    return scaled_dot_product_attention(*heads, block_mask, **options)
+def _flex_attention(*heads: Tensor, block_mask: Any, kernel_options: Any = None, **options: Any) -> Tensor:
+    places = torch.arange(heads[0].shape[2], device=heads[0].device)
+    mask = block_mask.mask_mod(None, None, places[:, None], places[None, :])
+    return scaled_dot_product_attention(*heads, mask, **options)

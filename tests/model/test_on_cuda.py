@@ -169,8 +169,8 @@ class Products(TorchDispatchMode):
         self.aligned: Counter[bool] = Counter()
 
     def __torch_dispatch__(self, operation: Any, _types: Any, args: Any = (), kwargs: Any = None) -> Any:
-        if operation is torch.ops.aten.mm.dtype:
-            self.aligned.update(max(x.stride()) % 8 == 0 for x in args[:2] if min(x.shape) >= 8)
+        if operation is torch.ops.aten.addmm.dtype_out:
+            self.aligned.update(max(x.stride()) % 8 == 0 for x in args[:3] if min(x.shape) >= 8)
         return operation(*args, **(kwargs or {}))
 
 

@@ -2,7 +2,7 @@
 
 Small gradients would round to zero in fp16, so the loss is multiplied by a scale before the backward pass. If
 a gradient overflows, the update is skipped and the scale is halved. After `GROWTH_INTERVAL` steps without an
-overflow, the scale doubles. torch's `GradScaler` and DeepSpeed do this work, with the settings given here.
+overflow, the scale doubles. `LossScale` does this work, and DeepSpeed does it with the same settings.
 """
 
 from __future__ import annotations
@@ -76,6 +76,13 @@ class LossScale(NamedTuple):
     scale: float
     good_steps: int
     """The number of steps without an overflow that count towards the next doubling."""
+
+    def advance(self, has_overflowed: bool) -> LossScale:
+        """Return the state after one more step."""
+        if has_overflowed:
+            return LossScale(self.scale / 2, 0)
+        good_steps = (self.good_steps + 1) % GROWTH_INTERVAL
+        return LossScale(self.scale if good_steps else 2 * self.scale, good_steps)
 
     def to_tensor(self) -> Tensor:
         """Return the state as the fp32 tensor [2] that a checkpoint stores."""

@@ -84,6 +84,8 @@ class World:
     """A function that returns whether more workers could join now, or None if the world may not grow."""
     show: Callable[[PastMetrics | Samples], None] = lambda _: None
     is_asked_to_stop: Callable[[], bool] | None = None
+    saves_memory: bool = False
+    """Whether a GPU has run out of memory, so that the training must not try to fill it again."""
 
     def should_stop(self) -> bool:
         """Return whether a stop was requested. Rank 0 checks, and broadcasts the answer."""

@@ -4,13 +4,17 @@ Guidance and temperature are part of that distribution: without them, the probab
 by more than 20%. Only the first scales go through the model, so scoring them costs little, however large the
 images are.
 
-Shapes: B images, R rows of the pack, P codes of the scored scales, N codes of an image, V codes, E hidden
-width.
+Guidance and temperature are linear in the logits, and the head is linear. They are therefore applied to the
+hidden states, so that the head runs once for each image and not for each branch of the guidance.
+
+Shapes: B images, R rows of the pack, P codes of the scored scales, K scored scales, N codes of an image, V
+codes, E hidden width.
 """
 
 from __future__ import annotations
 
 from collections.abc import Sequence
+from dataclasses import dataclass
 
 import numpy as np
 import numpy.typing as npt
@@ -23,7 +27,36 @@ from nextscale.model.transformer.generation.sampling import SamplingOptions
 from nextscale.model.transformer.generation.sampling_options import Branch, scale_progress
 from nextscale.model.transformer.generation.writer import has_images
 from nextscale.model.transformer.model import NextScaleTransformer
-from nextscale.model.transformer.sequence.layout import ImagePart, Part, pack, position_count, with_begin
+from nextscale.model.transformer.sequence.layout import (
+    ImagePart,
+    PackedBatch,
+    Part,
+    pack,
+    position_count,
+    with_begin,
+)
+
+
+@dataclass(frozen=True)
+class ScoredImages:
+    """The first scales of images as a pack on a model's device, with one row for each branch of guidance."""
+
+    batch: PackedBatch
+    places_RP: Tensor
+    """The positions in the pack that predict codes."""
+    factors_RP1: Tensor
+    """Each row's guidance weight, divided by the temperature."""
+    owners_R: Tensor
+    """The image to which each row belongs."""
+    images: int
+
+    def compute_logits(self, model: NextScaleTransformer) -> Tensor:
+        """Return the logits [B, P, V] from which a model samples, in the dtype that it computes in."""
+        hidden_TE = model.hidden(self.batch)
+        hidden_RPE = hidden_TE.index_select(0, self.places_RP.flatten()).view(*self.places_RP.shape, -1)
+        weighted_RPE = hidden_RPE * self.factors_RP1
+        zeros_BPE = weighted_RPE.new_zeros(self.images, *weighted_RPE.shape[1:])
+        return model.code_logits(zeros_BPE.index_add_(0, self.owners_R, weighted_RPE).to(hidden_TE.dtype))
 
 
 def code_log_probabilities(
@@ -37,7 +70,22 @@ def code_log_probabilities(
 ) -> Tensor:
     """Return fp32 log-probabilities [B, P, V] over the codebook at each position of images' first scales.
 
-    They include the guidance and temperature of `sampling`.
+    They include the guidance and temperature of `sampling`. `lay_out_images` describes the arguments.
+    """
+    scored = lay_out_images(model, contexts, codes_BN, schedule, sampling, scales, multiple)
+    return scored.compute_logits(model).log_softmax(-1, dtype=torch.float32)
+
+
+def lay_out_images(
+    model: NextScaleTransformer,
+    contexts: Sequence[Sequence[Part]],
+    codes_BN: npt.NDArray[np.integer],
+    schedule: ScaleSchedule,
+    sampling: SamplingOptions,
+    scales: int | None = None,
+    multiple: int = 1,
+) -> ScoredImages:
+    """Pack generated images for scoring by a model, or by another model of the same configuration.
 
     Args:
         contexts: the prompt from which each image was generated, as parts with `loss=False`.
@@ -54,9 +102,8 @@ def code_log_probabilities(
             "otherwise some codes can never be sampled"
         )
     total, scored = len(schedule.grids), scales or len(schedule.grids)
-    lengths = torch.tensor(schedule.lengths[:scored])
     documents: list[Sequence[Part]] = []
-    weights_RP: list[Tensor] = []
+    weights_RK: list[list[float]] = []
     owners: list[int] = []
     for number, (context, codes_N) in enumerate(zip(contexts, codes_BN, strict=True)):
         picture = ImagePart(schedule, codes_N, codes_N, scales=scored)
@@ -67,25 +114,20 @@ def code_log_probabilities(
             "nothing": [],
         }
         for branch, seen in seen_by.items():
-            weight_K = torch.tensor([weights.get(branch, 0.0) for weights in by_scale])
-            if weight_K.any():
+            weight_K = [weights.get(branch, 0.0) for weights in by_scale]
+            if any(weight_K):
                 documents.append(with_begin([*seen, picture], model.config))
-                weights_RP.append(weight_K.repeat_interleave(lengths))
+                weights_RK.append(weight_K)
                 owners.append(number)
     used = sum(position_count(parts, model.config.context_mode) for parts in documents)
-    batch, device = (
-        pack(documents, model.config, -(-used // multiple) * multiple),
-        model.visual_head.weight.device,
+    batch, device = pack(documents, model.config, used + -used % multiple), model.visual_head.weight.device
+    temperature_K = [sampling.temperature_at(scale_progress(scale, total)) for scale in range(1, scored + 1)]
+    factors_RP = np.repeat(np.divide(weights_RK, temperature_K), schedule.lengths[:scored], axis=1)
+    return ScoredImages(
+        batch.to(device),
+        # Indexing with the mask itself would make the CPU wait for a GPU.
+        copy_to_device((batch.scale_T > 0).nonzero().view(len(documents), -1), device),
+        copy_to_device(torch.tensor(factors_RP[..., None], dtype=torch.float32), device),
+        copy_to_device(torch.tensor(owners), device),
+        len(contexts),
     )
-    # Indexing with the mask itself would make the CPU wait for a GPU.
-    places = copy_to_device((batch.scale_T > 0).nonzero()[:, 0], device)
-    hidden_RPE = model.hidden(batch.to(device))[places].view(len(documents), -1, model.config.hidden)
-    logits_RPV: Tensor = model.visual_head(hidden_RPE)[..., : model.config.codebook_size].float()
-    weighted_RPV = logits_RPV * copy_to_device(torch.stack(weights_RP)[..., None], device)
-    mixed_BPV = logits_RPV.new_zeros(len(contexts), *logits_RPV.shape[1:])
-    mixed_BPV = mixed_BPV.index_add(0, copy_to_device(torch.tensor(owners), device), weighted_RPV)
-    temperature_K = torch.tensor(
-        [sampling.temperature_at(scale_progress(scale, total)) for scale in range(1, scored + 1)]
-    )
-    temperature_P1 = copy_to_device(temperature_K.repeat_interleave(lengths)[:, None], device)
-    return (mixed_BPV / temperature_P1).log_softmax(-1)

@@ -2,10 +2,11 @@
 
 The decoder calls attention as `attend(layer, queries, keys, values)` and knows nothing about masks.
 `layout.allowed` defines the mask. CPUs apply it to each document separately, and GPUs use FlexAttention over
-the whole pack, with the options of `flex_options.py`. GPUs before Ampere use `bucketed_attention.py`.
+the whole pack, with the options of `flex_options.py`. GPUs before Ampere use `bucketed_attention.py`,
+as does any GPU after the compiler has failed.
 
 Shapes: T positions of a pack, L positions of a document, B samples, Q queries, S keys, H heads, G key and
-value heads, D width of a head.
+value heads, D width of a head, N blocks of a pack, W positions of a block.
 """
 
 from __future__ import annotations
@@ -13,22 +14,24 @@ from __future__ import annotations
 from collections.abc import Iterator
 from contextlib import contextmanager
 from functools import cached_property
-from typing import TYPE_CHECKING, Any, Protocol
+from typing import Any, NamedTuple, Protocol
 
+import numpy as np
 import torch
 from torch import Tensor
 from torch.nn.functional import pad, scaled_dot_product_attention
 
 from nextscale.model.autocast import cast_for_autocast, suspend_autocast
+from nextscale.model.portable_ops import copy_to_device
 from nextscale.model.transformer.network.bucketed_attention import BucketedAttention
 from nextscale.model.transformer.network.cpu_training import trains_on_cpu
 from nextscale.model.transformer.network.flex_options import choose_kernel_options, padded_head_width
-from nextscale.model.transformer.network.kernels import compiled_on_gpu
+from nextscale.model.transformer.network.kernels import allow_any_size, compiled_on_gpu, is_compiler_on
 from nextscale.model.transformer.network.tiled_attention import LONGEST_TILED, Tile, TiledAttention, tiles
-from nextscale.model.transformer.sequence.layout import PADDING, PackedBatch, allowed
+from nextscale.model.transformer.sequence.layout import PackedBatch, allowed
 
-if TYPE_CHECKING:  # Importing FlexAttention loads SymPy, which generation does not need.
-    from torch.nn.attention.flex_attention import BlockMask
+BLOCK = 128
+"""The number of positions on each side of a block of FlexAttention's mask."""
 
 
 class Attend(Protocol):
@@ -46,7 +49,9 @@ def pack_attention(batch: PackedBatch) -> Attend:
     if not batch.document_T.is_cuda:
         return PackedAttention(batch)
     capability = torch.cuda.get_device_capability(batch.document_T.device)
-    return FlexPackedAttention(batch) if has_flex_attention(capability) else BucketedAttention(batch)
+    # Uncompiled, FlexAttention would store the scores of all pairs of positions.
+    is_flex = has_flex_attention(capability) and is_compiler_on()
+    return FlexPackedAttention(batch) if is_flex else BucketedAttention(batch)
 
 
 def has_flex_attention(capability: tuple[int, int]) -> bool:
@@ -103,50 +108,113 @@ class FlexPackedAttention:
     """
 
     def __init__(self, batch: PackedBatch) -> None:
-        from torch.nn.attention.flex_attention import flex_attention
-
-        self.block_mask = block_mask(batch.document_T, batch.step_T)
-        self._flex = compiled_on_gpu(flex_attention, batch.document_T)
+        self._mask = build_block_mask(batch)
         self._by_document = PackedAttention(batch)
 
     def __call__(self, layer: int, queries: Tensor, keys: Tensor, values: Tensor, /) -> Tensor:
         """Run FlexAttention over the pack, [T, heads, D] -> [T, H, D]. Padding positions get zeros."""
         # FlexAttention would cast by itself, but the options depend on the dtype that its kernels get.
         heads = [cast_for_autocast(x) for x in (queries, keys, values)]
-        width = queries.shape[-1]
-        padded = padded_head_width(width)
-        options = (
-            choose_kernel_options(padded, heads[0].dtype, torch.cuda.get_device_capability(queries.device))
-            if queries.is_cuda
-            else {}
-        )
-        if options is None:
-            return self._by_document(layer, *heads)
-        if padded > width:
-            heads = [pad(x, (0, padded - width)) for x in heads]
-        mixed_1HTD: Tensor = self._flex(
-            *(x.transpose(0, 1)[None] for x in heads),
-            block_mask=self.block_mask,
-            scale=width**-0.5,
-            enable_gqa=True,
-            kernel_options=options,
-        )
-        return mixed_1HTD[0].transpose(0, 1)[..., :width]
+        width, options = padded_head_width(queries.shape[-1]), None
+        if queries.is_cuda:
+            options = choose_kernel_options(
+                width, heads[0].dtype, torch.cuda.get_device_capability(queries.device)
+            )
+            if options is None:
+                return self._by_document(layer, *heads)
+            # A kernel for any length cannot tell by itself that it needs no bounds checks.
+            options["IS_DIVISIBLE"] = len(queries) % BLOCK == 0
+        mixed_THD: Tensor = compiled_on_gpu(_run_flex_attention, heads[0])(options, *heads, *self._mask)
+        return mixed_THD
 
 
-def block_mask(document_T: Tensor, step_T: Tensor) -> BlockMask:
-    """Build a pack's FlexAttention block mask from `layout.allowed`, with padding attending to nothing."""
-    from torch.nn.attention.flex_attention import create_block_mask
+class BlockMask(NamedTuple):
+    """A pack's attention mask, as a rule for each pair of positions and as lists of blocks for FlexAttention.
 
-    document_T, step_T = document_T.int(), step_T.int()
+    A query attends to a key if `key >= first_T[query]` and `order_T[key] <= order_T[query]`. Kernels apply
+    that rule only in *partial* blocks. They compute all pairs of *full* blocks, and skip the other blocks.
+    Each list is a count [N] and the block numbers [N, N], of which only that count is read in each row.
+    """
+
+    first_T: Tensor
+    """The first position of each position's document. For padding, it lies beyond the pack."""
+    order_T: Tensor
+    """The step of each position, counted so that the steps of a later document are higher."""
+    partial_keys_N: Tensor
+    partial_keys_NN: Tensor
+    full_keys_N: Tensor
+    full_keys_NN: Tensor
+    partial_queries_N: Tensor
+    partial_queries_NN: Tensor
+    full_queries_N: Tensor
+    full_queries_NN: Tensor
+
+
+def build_block_mask(batch: PackedBatch) -> BlockMask:
+    """Build the mask of `layout.allowed` for FlexAttention, with padding attending to nothing.
+
+    Blocks are classified by the ranges of their values, so the cost is not quadratic in the positions.
+    """
+    length, used, device = len(batch.step_T), batch.spans[-1][1], batch.step_T.device
+    blocks, (starts, stops) = -(-length // BLOCK), np.array(batch.spans).T
+    first = np.full(blocks * BLOCK, blocks * BLOCK, np.int32)
+    first[:used] = np.repeat(starts, stops - starts)
+    # Only the steps are on the device. The documents' bounds give the rest of the rule here.
+    first_NW, keys_N = first.reshape(blocks, BLOCK), np.arange(blocks) * BLOCK
+    last = np.zeros_like(first)
+    last[:used] = np.repeat(stops - 1, stops - starts)
+    last_NW = last.reshape(blocks, BLOCK)
+    meets_NN = (first_NW.min(1)[:, None] < keys_N + BLOCK) & (keys_N <= last_NW.max(1)[:, None])
+    within_NN = (first_NW.max(1)[:, None] <= keys_N) & (keys_N + BLOCK - 1 <= last_NW.min(1)[:, None])
+    first_T = copy_to_device(torch.from_numpy(first), device)
+    documents_2NN = copy_to_device(torch.from_numpy(np.stack([meets_NN, within_NN])), device)
+    # A document has no more steps than positions, so its first position keeps them above all earlier steps.
+    order_T = first_T.clone()
+    order_T[:length].add_(batch.step_T)
+    lowest_N, highest_N = order_T.view(blocks, BLOCK).aminmax(dim=1)
+    some_NN = documents_2NN[0] & (lowest_N <= highest_N[:, None])
+    full_NN = documents_2NN[1] & (highest_N <= lowest_N[:, None])
+    partial_NN = some_NN ^ full_NN
+    kinds_4NN = torch.stack([partial_NN, full_NN, partial_NN.T, full_NN.T]).int()
+    lists: list[Tensor] = []
+    for kind_NN, numbers_NN in zip(
+        kinds_4NN, kinds_4NN.argsort(dim=2, descending=True, stable=True), strict=True
+    ):
+        lists += [kind_NN.sum(1, dtype=torch.int32), numbers_NN.int()]
+        allow_any_size(lists[-1], 1)
+    return BlockMask(first_T, order_T, *lists)
+
+
+def _run_flex_attention(
+    options: Any,
+    queries: Tensor,
+    keys: Tensor,
+    values: Tensor,
+    first_T: Tensor,
+    order_T: Tensor,
+    *lists: Tensor,
+) -> Tensor:
+    """Run FlexAttention, [T, heads, D] -> [T, H, D], given its kernel options and a `BlockMask`'s fields.
+
+    torch's own mask holds the length as a number. It is built here, so that the compiler sees any length.
+    """
+    from torch.nn.attention import flex_attention as flex  # This loads SymPy, which generation does not need.
 
     def rule(_sample: Tensor, _head: Tensor, query: Tensor, key: Tensor) -> Tensor:
-        same = (document_T[query] == document_T[key]) & (document_T[query] != PADDING)
-        return same & (step_T[key] <= step_T[query])
+        return (key >= first_T[query]) & (order_T[key] <= order_T[query])
 
-    create, length = compiled_on_gpu(create_block_mask, document_T), len(document_T)
-    blocks: BlockMask = create(rule, None, None, length, length, device=document_T.device)
-    return blocks
+    length, _, width = queries.shape
+    heads = [queries, keys, values]
+    if (padded := padded_head_width(width)) > width:
+        heads = [pad(x, (0, padded - width)) for x in heads]
+    mixed_1HTD: Tensor = flex.flex_attention(
+        *(x.transpose(0, 1)[None] for x in heads),
+        block_mask=flex.BlockMask((length, length), *(x[None, None] for x in lists), (BLOCK, BLOCK), rule),
+        scale=width**-0.5,
+        enable_gqa=True,
+        kernel_options=options,
+    )
+    return mixed_1HTD.squeeze(0).transpose(0, 1)[..., :width]
 
 
 @contextmanager

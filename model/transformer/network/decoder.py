@@ -153,16 +153,16 @@ class Decoder(nn.Module):
         self.embed_tokens = TextEmbedding(config.text_vocabulary, config.hidden)
         self.layers = nn.ModuleList(DecoderLayer(config, layer) for layer in range(config.layers))
         self.norm = _RMSNorm(config.hidden, config.norm_epsilon)
-        self.checkpointing = False
+        self.checkpointed_layers = 0
         self.pieces: Pieces | None = None
 
-    def set_checkpointing(self, enabled: bool) -> None:
-        """Turn gradient checkpointing of the layers on or off.
+    def set_checkpointing(self, enabled: bool, kept_layers: int = 0) -> None:
+        """Turn gradient checkpointing on or off, for all layers but the last `kept_layers`.
 
         Only the layers' inputs are kept, and the backward pass repeats their forward pass. This saves memory
         for a third more compute. Losses and gradients stay the same.
         """
-        self.checkpointing = enabled
+        self.checkpointed_layers = max(0, len(self.layers) - kept_layers) if enabled else 0
 
     def set_compilation(self, enabled: bool) -> None:
         """Turn `torch.compile` on or off for the parts of each layer before and after attention.
@@ -190,9 +190,9 @@ class Decoder(nn.Module):
         recomputed. With `wanted_P`, the result is [P, E], and the last layer skips the work that only other
         positions would need.
         """
-        for layer in self.layers:
+        for number, layer in enumerate(self.layers):
             inputs = x_TE, rotation, attend, self.pieces, wanted_P if layer is self.layers[-1] else None
-            if self.checkpointing and torch.is_grad_enabled():
+            if number < self.checkpointed_layers and torch.is_grad_enabled():
                 contexts = partial(_checkpoint_contexts, layer)
                 x_TE, routing_TKA = checkpoint(layer, *inputs, use_reentrant=False, context_fn=contexts)
             else:

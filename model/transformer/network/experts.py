@@ -75,22 +75,19 @@ class Experts(nn.Module):
         return result_TE, routing_TKA if self.gate.weight.requires_grad else routing_TKA.detach()
 
 
-def balance(routing_LTKA: Tensor, counts_T: Tensor) -> tuple[Tensor, Tensor]:
+def balance(routing_LTKA: Tensor) -> tuple[Tensor, Tensor]:
     """Return a pack's load-balancing loss, and the number of positions routed to each expert, [L, X].
 
     The loss is that of Switch Transformer (eq. 4), averaged over layers and slices. It is 1 for even loads
     and at most A.
 
     Args:
-        routing_LTKA: the routers' probabilities.
-        counts_T: whether each position counts. Padding does not.
+        routing_LTKA: the routers' probabilities at the pack's positions, without its padding.
     """
-    choices, counts_T11 = routing_LTKA.shape[3], counts_T[:, None, None]
-    is_chosen_LTKA = routing_LTKA.argmax(3, keepdim=True) == torch.arange(choices, device=counts_T.device)
-    loads_LKA = (is_chosen_LTKA & counts_T11).sum(1)
-    positions = counts_T.sum()
-    mean_LKA = routing_LTKA.where(counts_T11, 0).sum(1) / positions
-    return choices * (loads_LKA / positions * mean_LKA).sum(2).mean(), loads_LKA.flatten(1)
+    _, positions, _, choices = routing_LTKA.shape
+    experts_A = torch.arange(choices, device=routing_LTKA.device)
+    loads_LKA = (routing_LTKA.argmax(3, keepdim=True) == experts_A).sum(1)
+    return choices * (loads_LKA / positions * routing_LTKA.mean(1)).sum(2).mean(), loads_LKA.flatten(1)
 
 
 def load_figures(loads_LX: Tensor) -> dict[str, float]:

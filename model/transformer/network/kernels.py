@@ -1,4 +1,4 @@
-"""Wrap `torch.compile`, which is used for attention on GPUs, and for parts of layers on request.
+"""Wrap `torch.compile`, which is used for attention and losses on GPUs, and for parts of layers on request.
 
 The compiler fuses chains of pointwise operations, such as norms, rotations and SwiGLU, forward and backward.
 The kernels are as good as hand-written ones and need no other dependency. Functions are compiled instead of
@@ -7,26 +7,50 @@ layers, so that the hooks of sharded or checkpointed layers stay outside the com
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from collections.abc import Callable, Hashable, Iterator
+from contextlib import contextmanager
 from functools import cache
 from typing import Any
 
 import torch
-from torch import Tensor, nn
+from torch import Tensor
+
+_is_compiler_on = True
+
+
+@contextmanager
+def without_compiler() -> Iterator[None]:
+    """Run all compiled functions as plain code during the block, in every thread of this process."""
+    global _is_compiler_on
+    before, _is_compiler_on = _is_compiler_on, False
+    try:
+        with torch.compiler.set_stance("force_eager"):
+            yield
+    finally:
+        _is_compiler_on = before
+
+
+def is_compiler_on() -> bool:
+    """Return False within `without_compiler`, for code whose plain version is another function."""
+    return _is_compiler_on
 
 
 def compiled_on_gpu(function: Callable[..., Any], x: Tensor) -> Callable[..., Any]:
-    """Return the function compiled with `torch.compile` if `x` is on a GPU, and otherwise unchanged."""
-    return _compiled(function) if x.is_cuda else function
+    """Return the function compiled for any length if `x` [T, ...] is on a GPU, and otherwise unchanged.
+
+    Each dtype and width of `x` has its own compiled function, so that the models of one process cannot reach
+    torch's limit of recompilations together.
+    """
+    return _compile_once(function, (x.dtype, x.shape[1:])) if x.is_cuda else function
 
 
 @cache
-def _compiled(function: Callable[..., Any]) -> Callable[..., Any]:
-    return torch.compile(function)
+def _compile_once(function: Callable[..., Any], _kind: Hashable) -> Callable[..., Any]:
+    return compiled_for_any_length(function)
 
 
 def compiled_for_any_length(function: Callable[..., Any]) -> Callable[..., Any]:
-    """Compile `function(module, *tensors)` for all modules of a type and all lengths T of tensors [T, ...].
+    """Compile a function for all modules of a type, and for all lengths T of its tensor arguments [T, ...].
 
     Parameters are inputs of the compiled code, so modules of the same shape share it. Lengths share it
     because T is marked as dynamic; `dynamic=True` would treat a T that equals some width as that width. A
@@ -42,9 +66,15 @@ def compiled_for_any_length(function: Callable[..., Any]) -> Callable[..., Any]:
         function, fullgraph=True, dynamic=False, isolate_recompiles=True, recompile_limit=limit
     )
 
-    def call(module: nn.Module, *tensors: Tensor) -> Any:
-        for tensor in tensors:
-            torch._dynamo.maybe_mark_dynamic(tensor, 0)
-        return compiled(module, *tensors)
+    def call(*arguments: Any) -> Any:
+        for argument in arguments:
+            if isinstance(argument, Tensor):
+                allow_any_size(argument, 0)
+        return compiled(*arguments)
 
     return call
+
+
+def allow_any_size(x: Tensor, dimension: int) -> None:
+    """Let the code that is compiled for a tensor serve every size of one of its dimensions."""
+    torch._dynamo.maybe_mark_dynamic(x, dimension)

@@ -23,7 +23,7 @@ from nextscale.jobs.reinforce.groups import count_groups_at_once, draw, draw_gro
 from nextscale.jobs.reinforce.policy import start_generator
 from nextscale.jobs.reinforce.prompts import Prompt
 from nextscale.jobs.reinforce.settings import Reinforcement, ReinforceSettings, ServedReward
-from nextscale.model.transformer.loss import OutputHead
+from nextscale.model.transformer.network.decoder import Decoder
 
 
 def make_settings(**changes):
@@ -88,7 +88,7 @@ def test_the_groups_of_a_step_share_a_micro_batch_unless_the_settings_save_memor
 @pytest.mark.integration
 def test_a_t4_skips_an_overflow_and_keeps_its_loss_scale_for_a_longer_training(models, judge, tmp_path):
     def overflow_once(module, _inputs, result):
-        if isinstance(module, OutputHead) and result.requires_grad:
+        if isinstance(module, Decoder) and result.requires_grad:
             result.register_hook(lambda gradient: gradient * torch.inf)
             hook.remove()
 

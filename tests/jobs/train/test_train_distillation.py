@@ -46,7 +46,7 @@ def find_gradient(model, loss):
 def test_the_gradient_is_that_of_the_cross_entropy_with_the_teachers_distribution(models):
     start, student, teacher = models
     packed = pack(DOCUMENTS, student.config, 32)
-    annotated = teacher.annotate(Batch(packed, ("t2i", "text", "text"), 0))
+    (annotated,) = teacher.annotate([Batch(packed, ("t2i", "text", "text"), 0)])
     found = find_gradient(student, student(annotated).loss_sum)
     places = packed.supervised.places_P[packed.document_T[packed.supervised.places_P] > 0]
     wanted = start.lm_head(start.hidden(packed)[places]).softmax(-1).detach()
@@ -60,7 +60,24 @@ def test_the_gradient_is_that_of_the_cross_entropy_with_the_teachers_distributio
 
 def test_a_pack_without_texts_is_unchanged(models):
     packed = pack(DOCUMENTS[:1], models[1].config)
-    assert models[2].annotate(Batch(packed, ("t2i",), 0)) is packed
+    assert models[2].annotate([Batch(packed, ("t2i",), 0)])[0] is packed
+
+
+@pytest.mark.parametrize("limit", [1, 1000])
+def test_packs_that_share_a_pass_of_the_teacher_get_their_own_offsets(models, limit, monkeypatch):
+    monkeypatch.setattr("nextscale.jobs.train.distillation.MAX_POSITIONS", limit)
+    _, student, teacher = models
+    batches = [
+        Batch(pack(DOCUMENTS, student.config, 32), ("t2i", "text", "text"), 0),
+        Batch(pack(DOCUMENTS[:1], student.config), ("t2i",), 0),
+        Batch(pack(DOCUMENTS[::-1], student.config), ("text", "t2i", "t2i"), 0),
+    ]
+    found = teacher.annotate(batches)
+    for batch, together in zip(batches, found, strict=True):
+        (alone,) = teacher.annotate([batch])
+        torch.testing.assert_close(together.offsets_PE, alone.offsets_PE)
+        assert torch.equal(together.weights_T, alone.weights_T)
+    assert not torch.allclose(found[0].offsets_PE, found[2].offsets_PE)
 
 
 def test_only_replay_texts_are_distilled(tmp_path):

@@ -109,7 +109,9 @@ class Training:
             patch.setattr(
                 "nextscale.jobs.train.trainer.load_ahead", lambda load, items, _: (load(one) for one in items)
             )
-            return run.train(World(0, 1, CUDA, tell, self.lines.append), task_of(self.spec))
+            # Joined packs round differently, and the first step after a restart does not join them.
+            world = World(0, 1, CUDA, tell, self.lines.append, saves_memory=True)
+            return run.train(world, task_of(self.spec))
 
     def _plant(self, module, _inputs, result):
         """Make values that fp32 holds and fp16 does not, without changing the result in fp32."""
@@ -146,7 +148,7 @@ def test_overflows_skip_their_steps_and_halve_the_scale_and_are_no_divergence(st
     assert [row["gradient_scale"] / INITIAL_SCALE for row in training.rows] == [1, 1, 0.5, 0.25, 0.125, 0.125]
     assert [row["step"] for row in training.rows if "overflow" in row] == [2, 3, 4]
     assert (
-        "step 2 is skipped: its gradient overflowed float16, so the loss scale is halved" in training.lines[0]
+        "step 2 is skipped: its gradient overflowed float16, so the loss scale is halved" in training.lines[1]
     )
     first, skipped, recovered = (read_checkpoint(training.spec.output, n).tensors for n in (1, 4, 5))
     assert torch.equal(first["visual_head.weight"], skipped["visual_head.weight"])
@@ -176,7 +178,7 @@ def test_a_held_out_loss_that_overflows_is_left_out_and_cannot_be_the_best(stage
 
 
 def test_a_killed_training_keeps_its_scale_and_ends_with_the_same_weights(stage, monkeypatch):
-    monkeypatch.setattr("nextscale.jobs.common.training.optimizers.engine.GROWTH_INTERVAL", 3)
+    monkeypatch.setattr("nextscale.jobs.common.training.precision.GROWTH_INTERVAL", 3)
     whole, killed = (Training(stage(name, steps=5), overflows=(1,)) for name in ("whole", "killed"))
     whole.run()
     with pytest.raises(KilledError):

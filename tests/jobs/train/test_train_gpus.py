@@ -120,7 +120,7 @@ def test_batches_have_few_lengths(packs_folder: str) -> None:
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize(("capability", "packs", "expected_waits"), [((8, 9), 1, 2), ((7, 5), 2, 4)])
+@pytest.mark.parametrize(("capability", "packs", "expected_waits"), [((8, 9), 1, 1), ((7, 5), 2, 1)])
 def test_a_step_of_photos_seldom_waits_for_the_gpu_and_has_the_losses_of_a_cpu(
     capability: tuple[int, int],
     packs: int,
@@ -128,7 +128,7 @@ def test_a_step_of_photos_seldom_waits_for_the_gpu_and_has_the_losses_of_a_cpu(
     make_spec: Any,
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """It waits for the gradient's norm and for the losses, and in fp16 for the loss scale's two numbers.
+    """It waits once, for the gradient's norm and the losses together.
 
     The last step also saves the model.
     """

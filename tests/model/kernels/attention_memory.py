@@ -30,7 +30,7 @@ def measure_attention(library, capability, dtype, width, heads=(4, 2), lengths=(
 
     Args:
         heads: the numbers of query heads, and of key and value heads.
-        lengths: the length of each pack. The second length compiles kernels for any length.
+        lengths: the length of each pack. The kernels are compiled for any length.
         defaults: whether to use torch's options instead of ours.
     """
     batches = [pack([[text(50)]], CONFIG, length) for length in lengths]
@@ -39,8 +39,7 @@ def measure_attention(library, capability, dtype, width, heads=(4, 2), lengths=(
     dense = patch.object(attention, "dot_product_attention", lambda q, k, v, _: q + k.sum() + v.sum())
     with fake_gpu(library, CARDS[capability], allocate_attention) as kernels, options, dense:
         for batch, length in zip(batches, lengths, strict=True):
-            with torch.compiler.set_stance("force_eager"):  # Compiling the block mask would take longest.
-                attend = attention.FlexPackedAttention(move_to_gpu(batch))
+            attend = attention.FlexPackedAttention(move_to_gpu(batch))
             inputs = [
                 torch.empty(
                     length, count, width, dtype=getattr(torch, dtype), device="cuda", requires_grad=True

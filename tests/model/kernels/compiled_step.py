@@ -18,7 +18,7 @@ from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.sequence.layout import ImagePart, TextPart, pack
 
 LENGTHS = (31_744, 32_768, 30_720)
-"""Attention is compiled for the first length alone, and at the second for all."""
+"""The first pack compiles the kernels for all lengths."""
 CONFIG = replace(
     TransformerConfig.preset(
         "7b", text_vocabulary=152_064, codebook_size=32_768, codebook_width=40, end_id=0

@@ -226,7 +226,9 @@ class Values(TorchDispatchMode):
     def __torch_dispatch__(self, operator, types, args=(), kwargs=None):
         result = operator(*args, **(kwargs or {}))
         outputs = [x for x in tree_leaves(result) if isinstance(x, FakeTensor)]
-        if outputs and not operator.is_view and "empty" not in operator.__name__:
+        # `lift_fresh` counts as a view, but makes a fake tensor of a real one, as in `from_numpy`.
+        is_view = operator.is_view and operator is not torch.ops.aten.lift_fresh.default
+        if outputs and not is_view and "empty" not in operator.__name__:
             args, kwargs = tree_map_only(FakeTensor, self.of, (args, kwargs or {}))
             args, kwargs = tree_map_only(torch.device, lambda _: torch.device("cpu"), (args, kwargs))
             with _disable_current_modes():

@@ -24,10 +24,11 @@ def test_every_kernel_of_a_7b_step_is_built_for_the_card_and_fits_its_shared_mem
     assert {(kernel["capability"], kernel["is_binary"]) for kernel in kernels} == {(capability, True)}
     assert 0 < max(kernel["shared"] for kernel in kernels) <= 1024 * SHARED_KIB[capability]
     for part in (
-        "tem_fused_flex_attention_0",
+        "tem_fused_flex_attention_transpose",
         "tem_fused_flex_attention_backward",
         "rms_norm",
         "silu_backward",
+        "log_softmax",
     ):
         assert any(part in kernel["name"] for kernel in kernels), part
     assert steps[capability]["learnt"]
@@ -38,9 +39,9 @@ def test_the_kernels_for_an_h100_would_not_fit_a_smaller_card(steps):
     assert max(kernel["shared"] for kernel in steps[90]["kernels"]) > 1024 * SHARED_KIB[86]
 
 
-def test_a_third_length_of_packs_compiles_nothing(steps):
+def test_another_length_of_packs_compiles_nothing(steps):
     for first, second, third in (found["graphs"] for found in steps.values()):
-        assert 0 < first <= second == third
+        assert 0 < first == second == third
 
 
 @pytest.mark.parametrize(

@@ -2,14 +2,22 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
+
 import pytest
 import torch
 from documents import CONFIG, SMALL, WIDE, documents, image, make_model, text
 from hypothesis import given, settings
 from tests.model.pretend_cuda import pretend_cuda
 from torch import Tensor
+from torch.nn.functional import pad
 
-from nextscale.model.transformer.network.attention import FlexPackedAttention, PackedAttention, block_mask
+from nextscale.model.scales import square
+from nextscale.model.transformer.network.attention import (
+    FlexPackedAttention,
+    PackedAttention,
+    build_block_mask,
+)
 from nextscale.model.transformer.sequence.layout import PackedBatch, Part, pack
 from nextscale.model.transformer.sequence.positions import rotations
 
@@ -108,12 +116,27 @@ def test_gradients_follow_the_rule() -> None:
         assert torch.allclose(f, e, atol=1e-5)
 
 
-def test_blocks_without_an_allowed_pair_are_skipped() -> None:
-    batch = pack(LONG, CONFIG, length=1024)
-    blocks = block_mask(batch.document_T, batch.step_T).to_dense()[0, 0].bool()
-    expected = may_see(batch).reshape(8, 128, 8, 128).any(3).any(1)
-    assert torch.equal(blocks, expected)
-    assert expected.sum() < 0.3 * expected.numel()
+def mark_blocks(counts_N: Tensor, numbers_NN: Tensor) -> Tensor:
+    """Convert a list of blocks to a boolean matrix."""
+    is_listed_NN = torch.arange(len(counts_N)) < counts_N[:, None]
+    return torch.zeros_like(is_listed_NN).scatter(1, numbers_NN.long(), is_listed_NN)
+
+
+@pytest.mark.parametrize("length", [1000, 1024, 1280])
+@pytest.mark.parametrize("passes", [1, 4])
+def test_kernels_skip_only_forbidden_blocks_and_omit_the_rule_only_in_allowed_ones(length, passes) -> None:
+    large = image(square([1, 2, 20], cell=4))
+    batch = pack([*LONG, [text(3), large]], replace(CONFIG, passes=passes), length)
+    blocks, (_, _, *lists) = -(-length // 128), build_block_mask(batch)
+    pairs = pad(may_see(batch), (0, -length % 128) * 2).reshape(blocks, 128, blocks, 128)
+    some, every = pairs.any(3).any(1), pairs.all(3).all(1)
+    partial, full, partial_turned, full_turned = (mark_blocks(*lists[n : n + 2]) for n in (0, 2, 4, 6))
+    assert torch.equal(full, every)
+    assert torch.equal(partial, some & ~every)
+    assert torch.equal(partial_turned, partial.T)
+    assert torch.equal(full_turned, full.T)
+    assert every.sum() < some.sum() < 0.5 * some.numel()
+    assert every.any() or passes > 1  # Passes interleave their cells, so these blocks are all partial.
 
 
 @BOTH

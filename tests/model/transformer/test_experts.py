@@ -156,7 +156,7 @@ def test_the_balance_loss_is_switch_transformers() -> None:
         choices = routing_TA.argmax(1).tolist()
         loads += [choices.count(expert) for expert in range(3)]
         losses.append(3 * sum(choices.count(e) / 7 * float(routing_TA[:, e].mean()) for e in range(3)))
-    loss, loads_LX = balance(routing_LTKA, torch.arange(9) < 7)
+    loss, loads_LX = balance(routing_LTKA[:, :7])
     assert float(loss) == pytest.approx(sum(losses) / 4)
     assert loads_LX.flatten().tolist() == loads
     assert load_figures(torch.tensor([[2, 2], [1, 3]])) == {"experts/busiest": 1.5, "experts/idlest": 0.5}
@@ -167,7 +167,7 @@ def test_the_loss_is_the_cross_entropy_and_its_gradient_also_that_of_the_balance
     logits_TV = model.logits(model.hidden(PACK, routings.append))
     losses_T = torch.nn.functional.cross_entropy(logits_TV, PACK.targets_T, reduction="none")
     plain = (losses_T * PACK.weights_T).sum() / PACK.weights_T.sum()
-    uneven, _ = balance(torch.stack(routings), torch.ones(len(losses_T), dtype=torch.bool))
+    uneven, _ = balance(torch.stack(routings))
     report = model(PACK)
     torch.testing.assert_close(report.loss_sum / report.weight_sum, plain)
     found = gradients(model, report.loss_sum / report.weight_sum)
@@ -181,7 +181,7 @@ def test_the_balance_loss_evens_out_loads() -> None:
     layer, x_TE = layer_of(make_experts()), torch.randn(200, CONFIG.hidden) + 2
     optimizer, busiest = torch.optim.Adam([layer.gate.weight], 3e-3), []
     for _ in range(60):
-        loss, loads_LX = balance(layer(x_TE)[1][None], torch.ones(200, dtype=torch.bool))
+        loss, loads_LX = balance(layer(x_TE)[1][None])
         busiest.append(load_figures(loads_LX)["experts/busiest"])
         optimizer.zero_grad()
         loss.backward()

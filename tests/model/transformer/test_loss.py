@@ -15,7 +15,8 @@ from nextscale.model.transformer import loss
 from nextscale.model.transformer.loss import OutputHead, weighted_loss
 
 POSITIONS, WIDTH, ROWS, SCALES = 37, 8, (11, 6), 3
-SIZES = [1, 17 * 5, 17 * 36, 2**24]
+SIZES = [1, 64 * 5, 64 * 36, 2**24]
+"""Limits on the logits of a chunk. The 17 rows of the heads are padded to 64."""
 
 
 @dataclass(frozen=True)
@@ -106,13 +107,6 @@ def test_half_precision_adds_up_in_full(size: int, monkeypatch: pytest.MonkeyPat
     assert distance(gradients(found.loss_sum, case), gradients((losses * case.weights).sum(), case)) < 0.01
 
 
-def test_a_head_in_tiles_is_the_same(monkeypatch: pytest.MonkeyPatch) -> None:
-    case = make(torch.bfloat16)
-    whole = gradients(ours(case).loss_sum, case)
-    monkeypatch.setattr(loss, "_ROWS", 4)
-    assert distance(gradients(ours(case).loss_sum, case), whole) < 1e-6
-
-
 @pytest.mark.parametrize("frozen", ["hidden", "first head", "heads", "all"])
 def test_what_is_frozen_gets_no_gradient_and_changes_no_other(frozen: str) -> None:
     case = make()
@@ -154,7 +148,7 @@ class _Largest(TorchDispatchMode):
 
 
 def test_no_more_logits_than_allowed_are_alive(monkeypatch: pytest.MonkeyPatch) -> None:
-    limit = POSITIONS * WIDTH + 3  # the largest thing else is the hidden states' gradient
+    limit = 64 * WIDTH + 3  # The largest other tensor is the padded matrix of the heads.
     monkeypatch.setattr(loss, "MAX_LOGITS", limit)
     case = make()
     with _Largest() as seen:

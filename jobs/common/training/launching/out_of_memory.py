@@ -36,12 +36,17 @@ def explain_out_of_memory(
 
     `done` is the number of completed steps, which the message mentions unless it is 0.
     """
+    shortage = Shortage("cpu" if not has_gpus else "gpu" if is_gpu_shortage(error) else "host", workers)
+    what = f"{'a GPU' if shortage.of == 'gpu' else 'the machine'} ran out of memory"
+    return OutOfMemoryError(what + (f" after step {done}" if done else ""), "training", advice(shortage))
+
+
+def is_gpu_shortage(error: BaseException) -> bool:
+    """Return whether an out-of-memory error, or one of its causes, comes from a GPU's libraries."""
     cause: BaseException | None = error
     while cause is not None and not _GPU_ERROR.search(str(cause)):
         cause = cause.__cause__
-    shortage = Shortage("cpu" if not has_gpus else "host" if cause is None else "gpu", workers)
-    what = f"{'a GPU' if shortage.of == 'gpu' else 'the machine'} ran out of memory"
-    return OutOfMemoryError(what + (f" after step {done}" if done else ""), "training", advice(shortage))
+    return cause is not None
 
 
 def more_memory(shortage: Shortage) -> str:

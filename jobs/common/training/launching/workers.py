@@ -32,6 +32,7 @@ from nextscale.infra.launching.local_ray import ensure_ray, has_lost_own_ray, ke
 from nextscale.infra.preflight import require_version
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.formats.tar_index import DamagedTarError
+from nextscale.jobs.common.training.launching.fallbacks import CompilerError, FallibleLoop
 from nextscale.jobs.common.training.launching.out_of_memory import Advice, explain_out_of_memory, more_memory
 from nextscale.jobs.common.training.launching.stopping import StopRequest, stop_on_signals
 from nextscale.jobs.common.training.process_group import Ending, Log, PastMetrics, Pause, Samples, World
@@ -105,6 +106,7 @@ def run_loop[T](
     min_workers: int | None = None,
     spare_gpus: int = 0,
     less_memory: Advice = more_memory,
+    fills_gpu: bool = False,
 ) -> None:
     """Run a training loop to completion, and restart its workers after failures.
 
@@ -118,6 +120,8 @@ def run_loop[T](
         min_workers: the minimum number of workers to train with while there are no resources for all.
         spare_gpus: the number of GPUs to leave free for actors that the loop starts, if there are GPUs.
         less_memory: a function that returns the advice to show if memory runs out.
+        fills_gpu: whether the loop needs less GPU memory if its `World` has `saves_memory`. It is then
+            restarted in that way after a GPU has run out of memory.
 
     Raises:
         UserError: there are too few GPUs, memory or disk space ran out, a tar is damaged, the loop returned
@@ -148,8 +152,7 @@ def run_loop[T](
 
         here = World(0, 1, torch.device("cpu"), tell, report.log, None, display.show, StopRequest(output))
         try:
-            is_alone = team.most == 1 and not team.gpus
-            ending = loop(here, task) if is_alone else _run_on_ray(loop, task, team, output, here)
+            ending = _run_with_fallbacks(FallibleLoop(loop, fills_gpu), task, team, output, here)
         except Exception as error:
             raise_if_disk_full(error, output)
             # An OutOfMemoryError, such as one from a reward model, already carries its own advice.
@@ -164,6 +167,20 @@ def run_loop[T](
             raise find_full_disk(ending) or ending  # The progress file records an error within the block.
     if isinstance(ending, StoppedError):
         raise ending
+
+
+def _run_with_fallbacks[T](loop: FallibleLoop[T], task: T, team: Team, output: str, here: World) -> Ending:
+    """Run a training loop here or on Ray, and again in a slower way for as long as one could help."""
+    while True:
+        try:
+            is_alone = team.most == 1 and not team.gpus
+            return loop(here, task) if is_alone else _run_on_ray(loop, task, team, output, here)
+        except Exception as error:
+            raise_if_disk_full(error, output)
+            if not (slower := loop.fall_back(error)):
+                raise
+            loop, line = slower
+            here.log(line)
 
 
 def place_workers(workers: int, min_workers: int, gpus: float | None, found: int) -> Team:
@@ -255,7 +272,7 @@ def _run_on_ray[T](loop: Loop[T], task: T, team: Team, output: str, here: World)
                     error, was_killed=relay.saw_oom_kill and not relay.standstill
                 ):
                     raise shortage from shortage.__cause__  # a restart would run out of memory again
-                _raise_if_storage_failed(error, output)
+                _raise_if_incurable(error, output)
                 failures = failures + 1 if relay.reached == before else 1
                 reason = relay.standstill or _describe_failure(error)
                 if failures > RESTARTS:
@@ -457,11 +474,11 @@ def _run_worker(config: dict[str, Any]) -> Ending:
     return ending
 
 
-def _raise_if_storage_failed(error: Exception, output: str) -> None:
-    """Raise a `UserError` if the workers met a full disk or a damaged tar, which no restart would cure."""
+def _raise_if_incurable(error: Exception, output: str) -> None:
+    """Raise a `UserError` if the workers met a full disk, a damaged tar or a failing compiler."""
     raise_if_disk_full(error, output)
-    if isinstance(damage := _find_user_error(error), DamagedTarError):
-        raise damage from error
+    if isinstance(cause := _find_user_error(error), DamagedTarError | CompilerError):
+        raise cause from error
 
 
 def _find_memory_error(error: Exception, was_killed: bool) -> BaseException | None:

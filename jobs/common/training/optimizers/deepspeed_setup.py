@@ -78,6 +78,10 @@ def import_deepspeed(device: torch.device) -> Any:
     """Import and return DeepSpeed, set up for a device and without the compilation that it starts on CPUs."""
     if device.type == "cpu":
         os.environ["DS_ACCELERATOR"] = "cpu"  # otherwise DeepSpeed moves the weights to any GPU it finds
+    if device.type == "cuda":
+        # DeepSpeed takes LOCAL_RANK as the index of its GPU. Ray sorts a node's GPUs by their names, with 10
+        # before 2, so a worker's local rank and the index of its GPU can differ.
+        os.environ["LOCAL_RANK"] = str(device.index or 0)
     # Ray Train sets LOCAL_RANK. A run without Ray workers is rank 0.
     os.environ.setdefault("LOCAL_RANK", "0")
     # `mpirun` started the command and not this worker, and DeepSpeed refuses two different ranks.

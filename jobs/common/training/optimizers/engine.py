@@ -11,6 +11,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
+from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from pkgutil import resolve_name
@@ -40,6 +41,7 @@ from nextscale.jobs.common.training.optimizers.groups import (
     parameter_groups,
     set_rates,
 )
+from nextscale.jobs.common.training.optimizers.micro_batches import MicroBatches
 from nextscale.jobs.common.training.optimizers.settings import ADAMW, OPTIMIZERS
 from nextscale.jobs.common.training.optimizers.sharded_muon import MATRICES
 from nextscale.jobs.common.training.precision import (
@@ -63,7 +65,7 @@ GRADIENT_CLIP = 1.0
 
 
 Loss = Callable[[NextScaleTransformer, Any], Any]
-"""A function from the model and a batch to a result whose `loss_sum` attribute is minimised."""
+"""A function from the model and a batch to a dataclass of tensors, whose `loss_sum` is minimised."""
 
 
 class Engine(Protocol):
@@ -81,19 +83,19 @@ class Engine(Protocol):
         """Run one optimizer step, unless the gradient norm is above `most_norm` or not finite.
 
         Args:
-            batches: this process's micro-batches for the step.
+            batches: this process's batches for the step, on the CPU. A GPU joins as many packs as fit.
             total_weight: the sum of the loss weights of all tokens in the step, over all processes.
             rate: the learning rate.
             most_norm: the maximum gradient norm, before clipping.
 
         Returns:
-            The loss report of each batch, and the global gradient norm before clipping. The norm is without
-            the loss scale, and is not finite if the gradient overflowed.
+            The loss report of each batch on the CPU, and the global gradient norm before clipping. The norm
+            is without the loss scale, and is not finite if the gradient overflowed.
         """
         ...
 
     def measure(self, batches: Sequence[Any]) -> list[Any]:
-        """Return the loss report of each batch, without updating the weights.
+        """Return the loss report of each batch on the CPU, without updating the weights.
 
         Every process must pass the same number of batches.
         """
@@ -138,6 +140,7 @@ def start_engine(
     weights: Mapping[str, Tensor] | None = None,
     threads: int = 1,
     optimizer: str = ADAMW,
+    max_pack: int = 0,
 ) -> Engine:
     """Create the `Engine` that trains a transformer.
 
@@ -162,6 +165,8 @@ def start_engine(
         threads: the number of batches that a CPU processes at once, with one thread each. It applies only
             without DeepSpeed.
         optimizer: the name of an entry of `OPTIMIZERS`.
+        max_pack: the most positions of a pack, by which a GPU decides how many packs it runs at once. With 0,
+            the longest pack of the second step decides.
 
     Raises:
         ValueError: the optimizer is unknown, or does not support `zero_stage` or `offload`.
@@ -180,9 +185,12 @@ def start_engine(
     allocate(model, world.device, stored)
     model.to(world.device, stored)
     groups = parameter_groups(model, weight_decay, new_rate, embedding_rate, decay_embeddings, optimizer)
+    micro_batches = MicroBatches(model, world, dtype, max_pack)
     if zero_stage is None:
-        return _LocalEngine(model, groups, world, dtype, loss, threads)
-    return _ZeroEngine(model, groups, world, zero_stage, batches, dtype, offload, loss, weights)
+        return _LocalEngine(model, groups, world, dtype, loss, micro_batches, threads)
+    return _ZeroEngine(
+        model, groups, world, zero_stage, batches, dtype, offload, loss, micro_batches, weights
+    )
 
 
 class _LocalEngine:
@@ -198,14 +206,12 @@ class _LocalEngine:
         world: World,
         dtype: torch.dtype,
         loss: Loss | None,
+        micro_batches: MicroBatches,
         threads: int = 1,
     ) -> None:
         self._model, self._world, self._dtype, self._loss = model, world, dtype, loss
-        is_scaled = dtype == torch.float16
+        self._micro_batches, is_scaled = micro_batches, dtype == torch.float16
         self._threads = BatchThreads(threads) if threads > 1 and not is_scaled else None
-        self._scaler = torch.amp.GradScaler(
-            world.device.type, INITIAL_SCALE, growth_interval=GROWTH_INTERVAL, enabled=is_scaled
-        )
         self.loss_scale = LossScale(INITIAL_SCALE, 0) if is_scaled else None
         world.copy_from_first(model.parameters())
         stacked = threads > 1 or world.device.type == "cuda" or bool(model.lora_scale)
@@ -221,38 +227,38 @@ class _LocalEngine:
     def update(
         self, batches: Sequence[Any], total_weight: float, rate: float, most_norm: float = math.inf
     ) -> tuple[list[Any], float]:
-        reports, trained = [], _trainable(self._model).values()
-        if self._threads and len(batches) > 1:
-            reports = self._threads.accumulate_gradients(self._forward, batches, list(trained), total_weight)
+        reports, trained, joined = [], _trainable(self._model).values(), self._micro_batches.join(batches)
+        scale = self.loss_scale.scale if self.loss_scale else 1.0
+        if self._threads and len(joined) > 1:
+            reports = self._threads.accumulate_gradients(self._forward, joined, list(trained), total_weight)
         else:
-            for batch in batches:
+            for batch in joined:
                 reports.append(self._forward(batch))
-                torch.autograd.backward(self._scaler.scale(reports[-1].loss_sum / total_weight))
+                torch.autograd.backward(reports[-1].loss_sum / (total_weight / scale))
         if self._world.size > 1:
             for p in trained:
                 p.grad = torch.zeros_like(p) if p.grad is None else p.grad
                 torch.distributed.all_reduce(p.grad)
-        self._scaler.unscale_(self._optimizer)  # type: ignore[arg-type]
-        norm_on_device = _compute_norm([p.grad for p in trained if p.grad is not None])
-        self._scaler.update()
-        norm = float(norm_on_device)  # This is the update's only wait for a GPU's computations.
-        if self.loss_scale and _has_forward_overflow(self._world, reports, norm):
-            self._set_loss_scale(self.loss_scale)
-        elif state := self._scaler.state_dict():
-            self.loss_scale = LossScale(state["scale"], state["_growth_tracker"])
-        if norm > GRADIENT_CLIP:
-            nn.utils.clip_grads_with_norm_(trained, GRADIENT_CLIP, norm_on_device)
+        gradients = [p.grad for p in trained if p.grad is not None]
+        # This is the update's only wait for a GPU's computations.
+        reports, (scaled_norm,) = _copy_to_cpu(reports, _compute_norm(gradients))
+        norm = float(scaled_norm) / scale
+        if self.loss_scale and not _has_forward_overflow(self._world, reports, norm):
+            self.loss_scale = self.loss_scale.advance(has_overflowed=not math.isfinite(norm))
         set_rates(self._optimizer, rate)
         if is_sound(norm, most_norm):
+            clipping = GRADIENT_CLIP / (norm + 1e-6) if norm > GRADIENT_CLIP else 1.0
+            if clipping / scale != 1:
+                torch._foreach_mul_(gradients, clipping / scale)
             self._optimizer.step()
         if self._replicas_drift:
             self._world.copy_from_first(trained)
         self._model.zero_grad()
-        return reports, norm
+        return self._micro_batches.split(reports, batches), norm
 
     @torch.no_grad()
     def measure(self, batches: Sequence[Any]) -> list[Any]:
-        return [self._forward(batch) for batch in batches]
+        return _copy_to_cpu([self._forward(batch) for batch in batches])[0]
 
     def tensors(self) -> Iterator[tuple[str, Tensor]]:
         for name, parameter in _trainable(self._model).items():
@@ -269,12 +275,7 @@ class _LocalEngine:
             parameter.data.copy_(tensors[name])
             self._optimizer.restore_state(name, parameter, tensors, steps)
         if self.loss_scale and (saved := read_loss_scale(tensors)):
-            self._set_loss_scale(saved)
-
-    def _set_loss_scale(self, state: LossScale) -> None:
-        self.loss_scale = LossScale(state.scale, state.good_steps % GROWTH_INTERVAL)
-        own = {"scale": state.scale, "_growth_tracker": self.loss_scale.good_steps}
-        self._scaler.load_state_dict(self._scaler.state_dict() | own)
+            self.loss_scale = LossScale(saved.scale, saved.good_steps % GROWTH_INTERVAL)
 
     def save_model(self, folder: str) -> None:
         if self._world.rank == 0:
@@ -322,6 +323,8 @@ def zero_config(
         # For a mean, ZeRO 2 would divide in bf16. ZeRO 3 does not support a sum, and divides in fp32.
         "gradient_allreduce_op": "sum" if overlapped and zero_stage < 3 else "mean",
         "steps_per_print": 2**31,
+        # This timer would wait for the GPU before and after every micro-batch.
+        "timers": {"throughput": {"enabled": False}},
     }
 
 
@@ -363,10 +366,11 @@ class _ZeroEngine:
         dtype: torch.dtype,
         offload: bool,
         loss: Loss | None,
+        micro_batches: MicroBatches,
         weights: Mapping[str, Tensor],
     ) -> None:
         deepspeed = import_deepspeed(world.device)
-        self._loss = loss
+        self._loss, self._micro_batches = loss, micro_batches
         self._model, self._world, self._zero_stage, self._offload = model, world, zero_stage, offload
         if model.model.pieces and zero_stage == 3:
             # The hooks that gather parameters cannot be compiled, so they run outside a layer and gather all
@@ -382,12 +386,13 @@ class _ZeroEngine:
         # in fp32 get the same settings as CPUs.
         overlapped = overlapped_bucket(sizes) if world.size > 1 and dtype != torch.float32 else None
         self._most_norm = math.inf
+        self._norm: float | None = None
         groups = [
             group | {MATRICES: list(group["params"])} if group[OPTIMIZER] != ADAMW else group
             for group in groups
         ]
         guarded = _GuardedAdamW(groups, betas=BETAS, fused=offload or world.device.type == "cuda")
-        guarded.is_sound = lambda: bool(self._engine.optimizer._global_grad_norm <= self._most_norm)
+        guarded.is_sound = lambda: self._read_norm() <= self._most_norm
         guarded.shard_updates = {
             name: partial(resolve_name(spec.update_shard), world=world, dtype=dtype)
             for name, spec in OPTIMIZERS.items()
@@ -414,22 +419,24 @@ class _ZeroEngine:
     def update(
         self, batches: Sequence[Any], total_weight: float, rate: float, most_norm: float = math.inf
     ) -> tuple[list[Any], float]:
-        self._most_norm = most_norm
+        self._most_norm, self._norm = most_norm, None
         set_rates(self._engine.optimizer, rate)
-        reports = []
+        reports, joined = [], self._micro_batches.join(batches)
         # DeepSpeed may average the gradients over ranks, but the loss is defined as a sum.
         divided_by = self._world.size if self._engine.gradient_average else 1
-        for number, batch in enumerate(batches, 1):
+        for number, batch in enumerate(joined, 1):
             # DeepSpeed passes the boundary to its optimizer before the backward pass only if the model
             # returns bare tensors, so set it explicitly.
-            self._engine.set_gradient_accumulation_boundary(number == len(batches))
+            self._engine.set_gradient_accumulation_boundary(number == len(joined))
             report = self._engine(batch.to(self._world.device), self._loss)
             loss = report.loss_sum * (divided_by / total_weight)
             self._engine.backward(loss, scale_wrt_gas=False)
-            self._engine.step()  # updates the weights only after the last batch
             reports.append(report)
+            if number == len(joined):  # After the update, the copy would also wait for the optimizer.
+                reports, _ = _copy_to_cpu(reports)
+            self._engine.step()  # updates the weights only after the last batch
         has_overflowed = self.loss_scale and self._engine.optimizer.overflow
-        norm = math.inf if has_overflowed else float(self._engine.get_global_grad_norm())
+        norm = math.inf if has_overflowed else self._read_norm()
         if self.loss_scale and _has_forward_overflow(self._world, reports, norm):
             self._set_loss_scale(self.loss_scale)
         elif self.loss_scale:
@@ -439,14 +446,20 @@ class _ZeroEngine:
             # DeepSpeed skips the update in this case, but would add the next step's gradients to these.
             gradients = self._engine.optimizer.averaged_gradients
             gradients.update(dict.fromkeys(gradients))
-        return reports, norm
+        return self._micro_batches.split(reports, batches), norm
+
+    def _read_norm(self) -> float:
+        """Return the step's gradient norm. It is read once, so that nothing waits for the optimizer."""
+        if self._norm is None:
+            self._norm = float(self._engine.optimizer._global_grad_norm)
+        return self._norm
 
     @torch.no_grad()
     def measure(self, batches: Sequence[Any]) -> list[Any]:
         self._engine.eval()
         reports = [self._engine(batch.to(self._world.device), self._loss) for batch in batches]
         self._engine.train()
-        return reports
+        return _copy_to_cpu(reports)[0]
 
     def tensors(self) -> Iterator[tuple[str, Tensor]]:
         from deepspeed.utils import safe_get_full_fp32_param, safe_get_full_optimizer_state
@@ -568,6 +581,20 @@ def _compute_norm(gradients: list[Tensor]) -> Tensor:
         norms = torch.cat([torch.linalg.vector_norm(gradient, dim=-1).flatten() for gradient in gradients])
     norm: Tensor = torch.linalg.vector_norm(norms, dtype=torch.float64)
     return norm
+
+
+def _copy_to_cpu(reports: Sequence[Any], *others: Tensor) -> tuple[list[Any], list[Tensor]]:
+    """Copy reports and other tensors to the CPU in one transfer, because each transfer waits for a GPU."""
+    fields = [{name: x for name, x in vars(one).items() if isinstance(x, Tensor)} for one in reports]
+    tensors = [x.detach() for x in (*(x for own in fields for x in own.values()), *others)]
+    if tensors and tensors[0].is_cuda:
+        values = torch.split(torch.cat([x.flatten() for x in tensors]).cpu(), [x.numel() for x in tensors])
+        tensors = [flat.view(x.shape).to(x.dtype) for flat, x in zip(values, tensors, strict=True)]
+    copies = iter(tensors)
+    copied = [
+        replace(one, **{name: next(copies) for name in own}) for one, own in zip(reports, fields, strict=True)
+    ]
+    return copied, list(copies)
 
 
 def _has_forward_overflow(world: World, reports: Sequence[Any], norm: float) -> bool:

@@ -60,23 +60,32 @@ class Muon(torch.optim.Muon):
 
 
 def group_by_shape[T: Tensor](matrices: Sequence[T], stacked: bool) -> Iterator[list[T]]:
-    """Yield the matrices in lists of one shape that fit into a stack, or one by one unless `stacked`."""
+    """Yield the matrices in lists that fit into a stack, or one by one unless `stacked`.
+
+    The matrices of a list have one shape or its transpose, like the three of a feed-forward network.
+    """
     shapes: defaultdict[torch.Size, list[T]] = defaultdict(list)
     for matrix_OI in matrices:
-        shapes[matrix_OI.shape].append(matrix_OI)
+        shapes[torch.Size(sorted(matrix_OI.shape))].append(matrix_OI)
     for shape, equal in shapes.items():
         size = max(1, MAX_STACKED // shape.numel()) if stacked else 1
         yield from (equal[start : start + size] for start in range(0, len(equal), size))
 
 
 def orthogonalise_all(matrices: Sequence[Tensor], dtype: torch.dtype, stacked: bool) -> Sequence[Tensor]:
-    """Apply `orthogonal` to matrices [O, I] of one shape, in a single stack if `stacked`."""
+    """Apply `orthogonal` to matrices [O, I] from `group_by_shape`, in a single stack if `stacked`."""
     if not stacked:
         return [orthogonal(matrix_OI, dtype) for matrix_OI in matrices]
-    updates_LOI = orthogonal(torch.stack(list(matrices)), dtype)
-    if updates_LOI.is_cuda:  # `_foreach_add_` is one kernel only for tensors of equal dtype and strides.
-        updates_LOI = updates_LOI.to(matrices[0].dtype, copy=True, memory_format=torch.contiguous_format)
-    return updates_LOI.unbind()
+
+    def turn(tensors: Sequence[Tensor]) -> list[Tensor]:
+        return [x.T if len(own) > own.shape[1] else x for x, own in zip(tensors, matrices, strict=True)]
+
+    updates = turn(orthogonal(torch.stack(turn(matrices)), dtype).to(matrices[0].dtype).unbind())
+    # `_foreach_add_` is one kernel only for tensors of equal dtype and strides, so tall updates are copied.
+    tall = [number for number, update_OI in enumerate(updates) if not update_OI.is_contiguous()]
+    for number, copy_OI in zip(tall, torch.stack([updates[n] for n in tall]) if tall else (), strict=True):
+        updates[number] = copy_OI
+    return updates
 
 
 def update_scale(rate: float, weight_OI: Tensor) -> float:
