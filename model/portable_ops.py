@@ -1,6 +1,4 @@
-"""Define the tensor operations whose usual form fails on Apple's GPUs (MPS).
-
-On a CPU and on CUDA, each function is exactly the usual torch call.
+"""Define copies to a device, and the tensor operations whose usual form fails on Apple's GPUs (MPS).
 
 Shapes: B batch, C channels, H W cells of a grid.
 """
@@ -32,3 +30,15 @@ def copy_to_device(tensor: Tensor, device: torch.device | str) -> Tensor:
     tensor was freed, and silently give wrong values (https://github.com/pytorch/pytorch/issues/189690).
     """
     return tensor.to(device, non_blocking=torch.device(device).type == "cuda")
+
+
+def copy_together(tensors: Sequence[Tensor], device: torch.device) -> list[Tensor]:
+    """Copy tensors to a device. CUDA gets all CPU tensors of a dtype in one copy from pinned memory."""
+    if device.type != "cuda":
+        return [tensor.to(device) for tensor in tensors]
+    pieces, on_cpu = {}, [tensor for tensor in tensors if tensor.is_cpu]
+    for dtype in dict.fromkeys(tensor.dtype for tensor in on_cpu):
+        flat = [tensor.flatten() for tensor in on_cpu if tensor.dtype == dtype]
+        copied = copy_to_device(torch.cat(flat).pin_memory(), device)
+        pieces[dtype] = iter(torch.split(copied, [len(one) for one in flat]))
+    return [next(pieces[one.dtype]).view(one.shape) if one.is_cpu else one.to(device) for one in tensors]

@@ -4,7 +4,8 @@ Each scale's upsampled codes go through such a convolution before they are added
 tokenizer therefore needs the convolutions, and so does a transformer that reads such sums. Both store them as
 a table with one flattened convolution in each row.
 
-Shapes: B batch, C codebook width, h w cells of the finest grid, L convolutions, F parameters of one.
+Shapes: B batch, C codebook width, h w cells of the finest grid, M maps of an image, L convolutions, F
+parameters of one.
 """
 
 from __future__ import annotations
@@ -36,23 +37,32 @@ def convolve(codes_BChw: Tensor, filters_LF: Tensor | None, scale: int, scales: 
     """
     if filters_LF is None:
         return codes_BChw
-    channels = codes_BChw.shape[1]
-    row_F = filters_LF[_nearest(scale / max(1, scales - 1), len(filters_LF))].to(codes_BChw.dtype)
-    weight_CC33 = row_F[:-channels].view(channels, channels, _SIDE, _SIDE)
-    convolved_BChw = functional.conv2d(codes_BChw, weight_CC33, row_F[-channels:], padding=_SIDE // 2)
-    return (1 - _CONVOLUTION_WEIGHT) * codes_BChw + _CONVOLUTION_WEIGHT * convolved_BChw
+    return convolve_maps(
+        codes_BChw[:, None], filters_LF[choose_filter(scale, scales, len(filters_LF))][None]
+    )[:, 0]
 
 
-def _nearest(place: float, count: int) -> int:
+def convolve_maps(codes_BMChw: Tensor, filters_MF: Tensor) -> Tensor:
+    """Apply each of M residual convolutions to its own map of upsampled codes."""
+    maps, channels = codes_BMChw.shape[1:3]
+    weights, biases = filters_MF.to(codes_BMChw.dtype).tensor_split([-channels], dim=1)
+    weights = weights.reshape(-1, channels, _SIDE, _SIDE)
+    convolved = functional.conv2d(
+        codes_BMChw.flatten(1, 2), weights, biases.flatten(), padding=_SIDE // 2, groups=maps
+    )
+    return (1 - _CONVOLUTION_WEIGHT) * codes_BMChw + _CONVOLUTION_WEIGHT * convolved.view_as(codes_BMChw)
+
+
+def choose_filter(scale: int, scales: int, count: int) -> int:
     """Return the index of the residual convolution, out of `count` shared ones, that a scale uses.
 
-    `place` is the scale's relative position, from 0 (first) to 1 (last). The convolutions are spread evenly
-    over that range, and the nearest is chosen.
+    `scale` counts from 0, and `scales` is their number. The convolutions are spread evenly from the first
+    scale to the last, and the nearest is chosen.
 
     Two of VAR's ten scales lie exactly between two convolutions. Rounding decided which convolution they were
     trained with, so this repeats the operations of `numpy.linspace` in the same order.
     """
-    first = 1 / (3 if count == 4 else 2) / count
+    place, first = scale / max(1, scales - 1), 1 / (3 if count == 4 else 2) / count
     step = (1 - first - first) / max(1, count - 1)
     centres = [*(number * step + first for number in range(count - 1)), 1 - first]
     return min(range(count), key=lambda number: abs(centres[number] - place))

@@ -29,7 +29,7 @@ from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.generation.generate import generate_indices
-from nextscale.model.transformer.generation.sampling import SamplingOptions, draw
+from nextscale.model.transformer.generation.sampling import SamplingOptions, pick
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.sequence.layout import ImagePart, TextPart, pack
 
@@ -139,10 +139,9 @@ def full_passes(model: NextScaleTransformer, prompts: list[list[int]], schedule:
             seen = ScaleSchedule("seen", schedule.grids[:scale], schedule.cell)
             conditional_LV, nothing_LV = (last_logits(model, text, codes_N, seen) for text in (prompt, []))
             guided_LV = nothing_LV + SAMPLING.guidance * (conditional_LV - nothing_LV)
-            drawn_1L = draw(
-                guided_LV[None], SAMPLING.temperature, SAMPLING.top_k, SAMPLING.top_p, [generator]
-            )
-            codes_N = torch.cat([codes_N, drawn_1L[0]])
+            uniforms_L = torch.rand(len(guided_LV), generator=generator)
+            drawn_L = pick(guided_LV, uniforms_L, SAMPLING.temperature, SAMPLING.top_k, SAMPLING.top_p)
+            codes_N = torch.cat([codes_N, drawn_L])
         made.append(codes_N)
     return torch.stack(made)
 

@@ -73,7 +73,6 @@ from nextscale.model.portable_ops import copy_to_device
 from nextscale.model.scales import ScaleSchedule, nearest
 from nextscale.model.text import Markers, TextTokenizer
 from nextscale.model.tokenizer import ImageTokenizer
-from nextscale.model.transformer.generation.device_codes import ImageOnDevice
 from nextscale.model.transformer.generation.generate import Progress
 from nextscale.model.transformer.generation.sampling import SamplingOptions, TextSampling
 from nextscale.model.transformer.generation.writer import Request, has_images
@@ -467,8 +466,7 @@ class Generator:
                 images, or follow them if `show_scales` is set.
         """
         made = [part for parts in documents for part in parts if isinstance(part, ImagePart)]
-        on_device = (part.codes_N if isinstance(part, ImageOnDevice) else None for part in made)
-        codes = [part.targets if own is None else own for part, own in zip(made, on_device, strict=True)]
+        codes = [part.targets for part in made]
         last = min((part.scales for part in made if part.scales), default=len(self.schedule.grids))
         shown = range(1, last + 1) if self.show_scales else [] if refined else [last]
         columns = [self.pictures(codes, scales) for scales in shown]
@@ -493,20 +491,16 @@ class Generator:
         return decode_answer(list(map(int, ids)), self.text).removeprefix(space)
 
     @explain_not_finite()
-    def pictures(self, codes: Sequence[npt.NDArray[Any] | torch.Tensor], scales: int) -> list[Image.Image]:
+    def pictures(self, codes: Sequence[npt.NDArray[Any]], scales: int) -> list[Image.Image]:
         """Decode each array of codes [N] to an image, using only the first `scales` scales.
 
-        The codes of the finer scales may be missing from an array, but not from a tensor.
+        The codes of the finer scales may be missing.
         """
         pixels = self.schedule.width * self.schedule.height
         whole = [
-            one
-            if isinstance(one, torch.Tensor)
-            else torch.from_numpy(np.pad(one, (0, self.schedule.tokens - len(one))).astype(np.int64))
+            torch.from_numpy(np.pad(one, (0, self.schedule.tokens - len(one))).astype(np.int64))
             for one in codes
         ]
-        if len({one.device for one in whole}) > 1:
-            whole = [copy_to_device(one, self._device) for one in whole]
 
         def decode(batch: Sequence[torch.Tensor]) -> list[Image.Image]:
             codes_BN = copy_to_device(torch.stack(list(batch)), self._device)

@@ -14,6 +14,7 @@ import torch
 from nextscale.infra.hardware.freed_memory import release_freed_memory
 from nextscale.jobs.common.training.process_group import Samples, World
 from nextscale.jobs.common.training.reporting.run_files import locate_samples, publish_samples
+from nextscale.model.transformer.generation.replay import release_generation
 from nextscale.model.transformer.model import NextScaleTransformer
 
 Sampler = Callable[[NextScaleTransformer], dict[str, bytes]]
@@ -120,4 +121,5 @@ class TrainingSamples:
             self._is_on = False
         finally:
             model.train()
+            release_generation(model)
             release_freed_memory()

@@ -87,7 +87,27 @@ def compute_on_cpu(operation: Any, args: Any, kwargs: Any) -> Any:
         return operation(*(x.float() if isinstance(x, Tensor) else x for x in args), **kwargs).half()
     if operation is aten.histc.default:  # only GPUs count integers
         return torch.histc(args[0].float(), *args[1:], **kwargs).to(args[0].dtype)
+    if operation is aten._flash_attention_forward.default:
+        return (_attend_to_sequences(*args[:7], kwargs["seqused_k"]), *torch.empty(4, 0))
     return operation(*args, **kwargs)
+
+
+def _attend_to_sequences(queries, keys, values, query_starts, key_starts, most_queries, most_keys, lengths):
+    """Compute the flash kernel's result for packed sequences, of whose keys it reads only `lengths`."""
+    assert queries.dtype == keys.dtype != torch.float32
+    assert query_starts.dtype == key_starts.dtype == lengths.dtype == torch.int32
+    assert len(query_starts) == len(key_starts) == len(lengths) + 1
+    assert query_starts.diff().max() <= most_queries
+    assert lengths.max() <= most_keys
+    mixed = []
+    for own, start, length in zip(
+        queries.split(query_starts.diff().tolist()), key_starts, lengths, strict=False
+    ):
+        heads = (x.transpose(0, 1).float() for x in (own, keys[start:][:length], values[start:][:length]))
+        mixed.append(
+            torch.nn.functional.scaled_dot_product_attention(*heads, enable_gqa=True).transpose(0, 1)
+        )
+    return torch.cat(mixed).to(queries.dtype)
 
 
 def find_calling_line() -> str:

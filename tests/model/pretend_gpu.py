@@ -9,8 +9,8 @@ holds, and makes their tensors report `cuda:0` to Python. It applies the rules o
 operator, also in backward passes. In `pretend_cuda.py`, torch's C++ code sees CUDA tensors too, which is
 closer to the truth but rules out backward passes.
 
-Kernels are not simulated: compiled functions run uncompiled, and FlexAttention uses a dense mask. Only the
-thread that entered the context sees the GPU.
+Kernels are not simulated: compiled functions run uncompiled, and FlexAttention uses a dense mask. CUDA graphs
+are simulated by `pretend_graphs.py`. Only the thread that entered the context sees the GPU.
 """
 
 from __future__ import annotations
@@ -34,6 +34,7 @@ from tests.model.cuda_rules import (
     refuse_mixed_devices,
     waits_for_gpu,
 )
+from tests.model.pretend_graphs import PretendGraph
 from torch import Tensor
 from torch.nn.functional import scaled_dot_product_attention
 from torch.overrides import TorchFunctionMode, redispatch_function
@@ -68,6 +69,8 @@ class PretendGpu:
     """The bytes that torch's caching allocator would hold: the peak since the last `empty_cache`."""
     watch: Callable[[int, int], None] | None = None
     """A function that is called at every operator, view or wait, with its counts of operators and waits."""
+    capture: PretendGraph | None = None
+    """The CUDA graph that is being captured."""
     _storages: set[int] = field(default_factory=set)
 
     def holds(self, tensor: Tensor) -> bool:
@@ -77,7 +80,8 @@ class PretendGpu:
     def place(self, tensor: Tensor) -> None:
         """Put a new tensor on this GPU, or raise torch's out-of-memory error."""
         storage = tensor.untyped_storage()
-        key, size = storage._cdata, storage.nbytes()
+        # A pretend graph keeps all its temporary tensors, whereas real graphs reuse their memory.
+        key, size = storage._cdata, 0 if self.capture else storage.nbytes()
         if key in self._storages or tensor.is_meta:
             return
         if self.allocated + size > self.memory:
@@ -122,6 +126,9 @@ class PretendGpu:
             "cuda.get_device_properties": lambda *_: properties,
             "cuda.is_bf16_supported": lambda including_emulation=True: including_emulation or major >= 8,
             "cuda.is_current_stream_capturing": lambda: False,
+            "cuda.CUDAGraph": lambda: PretendGraph(self),
+            "cuda.Stream": lambda *_: "stream",
+            "cuda.stream": nullcontext,
             "cuda.synchronize": self._synchronize,
             "cuda.empty_cache": self._empty_cache,
             "cuda.memory_allocated": lambda *_: self.allocated,
@@ -278,6 +285,8 @@ class _Operators(TorchDispatchMode):
             to_gpu = reads_gpu
         refuse_mixed_devices(operation, args, kwargs, gpu.holds, to_gpu)
         if waits := waits_for_gpu(operation, args, kwargs, gpu.holds, to_gpu):
+            if gpu.capture:
+                raise RuntimeError(f"{operation}: operation not permitted when stream is capturing")
             gpu.waits[find_calling_line()] += 1
         if computes := operation.namespace == "aten" and "empty" not in operation.__name__:
             (gpu.operators if reads_gpu or to_gpu else gpu.cpu_operators)[operation.__name__] += 1
@@ -287,6 +296,8 @@ class _Operators(TorchDispatchMode):
         if to_gpu and not operation._schema.is_mutable:
             for tensor in find_tensors(result):
                 gpu.place(tensor)
+        if gpu.capture and (reads_gpu or to_gpu):
+            gpu.capture.record(operation, args, kwargs, result)
         return result
 
 

@@ -13,6 +13,7 @@ Write `to("mps:0")`, because without an index, `to` asks the borrowed device gua
 import ctypes
 from contextlib import contextmanager
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 import torch
@@ -124,6 +125,7 @@ def pretend_mps():
     try:
         with (
             _borrow_device_guard(),
+            patch("torch.inference_mode", torch.no_grad),  # Tensors like these have no views in that mode.
             _Operators(problems),
             _Functions(problems),
         ):

@@ -158,12 +158,12 @@ def test_generation_is_what_torch_counts(prompt: int) -> None:
 
 
 @pytest.mark.integration
-@pytest.mark.parametrize(("guidance", "rows"), [(1.0, [5]), (2.0, [5, 0])])
+@pytest.mark.parametrize(("guidance", "rows"), [(1.0, [16]), (2.0, [16, 0])])
 def test_guidance_adds_an_image_without_a_prompt(guidance: float, rows: list[int]) -> None:
-    """The whole of sampling also connects inputs: a little in a deep model."""
+    """The whole of sampling also connects inputs: a little in a deep model. This prompt needs no padding."""
     model = make_model(layers=8)
     with FlopCounterMode(display=False) as counter, sdpa_kernel(SDPBackend.MATH):
-        generate_indices(model, [[1] * 5], WIDE, SamplingOptions(guidance=guidance), [0])
+        generate_indices(model, [[1] * 16], WIDE, SamplingOptions(guidance=guidance), [0])
     images = [flops.generation_flops(model.config, WIDE, prompt, codes_only=True) for prompt in rows]
     counted = sum(image.total for image in images)
     assert counted <= counter.get_total_flops() <= 1.05 * counted

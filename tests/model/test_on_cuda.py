@@ -30,7 +30,6 @@ from nextscale.model.tokenizer.codebook import initialize_codebook, revive_dead_
 from nextscale.model.tokenizer.losses import DiscriminatorLoss, LossWeights, PatchDiscriminator, TokenizerLoss
 from nextscale.model.tokenizer.vision import frozen_teacher
 from nextscale.model.tokenizer.warm_start import start_joint
-from nextscale.model.transformer.generation import generate as generation
 from nextscale.model.transformer.generation.generate import generate
 from nextscale.model.transformer.generation.sampling import SamplingOptions, TextSampling
 from nextscale.model.transformer.generation.writer import Request
@@ -83,34 +82,6 @@ def test_documents_are_written_as_on_the_cpu(changes: dict[str, Any]) -> None:
     expected = write(model, [PICTURE, STORY])
     with pretend_cuda():
         assert write(on_gpu(model), [PICTURE, STORY]) == expected
-
-
-def waits_beyond_steps(request: Request, **more: Any) -> int:
-    """How often the CPU waits for the GPU, beyond once for each scale and each text id."""
-    steps: list[str] = []
-    with pretend_cuda() as waits:
-        model = on_gpu(make_model())
-        waits.clear()
-        write(model, [request], progress=lambda _done, _most, unit: steps.append(unit), **more)
-    assert len(steps) >= 4
-    return waits.total() - len(steps)
-
-
-@pytest.mark.integration
-@pytest.mark.parametrize("request_", [PICTURE, STORY], ids=["picture", "story"])
-def test_the_cpu_waits_once_for_a_scale_or_a_text_id(
-    request_: Request, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    watched = {"watch": lambda _: None}  # A watcher needs the codes of every scale.
-    assert waits_beyond_steps(request_) <= waits_beyond_steps(request_, **watched) <= 0
-    receive = generation._copy_ids_to_cpu
-
-    def curious(drawn: Tensor, *others: Any) -> Tensor:
-        drawn.max().item()
-        return receive(drawn, *others)
-
-    monkeypatch.setattr(generation, "_copy_ids_to_cpu", curious)
-    assert waits_beyond_steps(request_, **watched) >= 2
 
 
 def test_generation_avoids_the_attention_that_plans_for_every_shape() -> None:

@@ -30,8 +30,8 @@ def to_floats(pixels_BHWC: Tensor) -> Tensor:
 
 def to_images(images_BCHW: Tensor) -> list[Image.Image]:
     """Convert a tensor [B, C, H, W] with values in [-1, 1] to 8-bit RGB images."""
-    pixels_BHWC = images_BCHW.permute(0, 2, 3, 1).float().cpu().numpy()
-    return [Image.fromarray(p) for p in ((pixels_BHWC + 1) * 127.5).round().clip(0, 255).astype(np.uint8)]
+    pixels_BHWC = ((images_BCHW.float() + 1) * 127.5).round_().clamp_(0, 255).byte().permute(0, 2, 3, 1)
+    return [Image.fromarray(pixels) for pixels in pixels_BHWC.contiguous().cpu().numpy()]
 
 
 def compute_dtype(device: torch.device, allow_fp16: bool = False) -> torch.dtype:

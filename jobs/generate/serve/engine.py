@@ -233,7 +233,7 @@ class Engine:
             if (image := writer.image) and image.scale - 1 in _preview_scales(
                 writer.scales, sample.order.previews
             ):
-                due[image.schedule, image.scale - 1, False][sample] = image.codes_N.numpy()
+                due[image.schedule, image.scale - 1, False][sample] = image.codes_N.cpu().numpy()
         for (_, scales, is_finished), codes in due.items():
             pictures = next(iter(codes)).task.generator.pictures(list(codes.values()), scales)
             for sample, picture in zip(codes, pictures, strict=True):

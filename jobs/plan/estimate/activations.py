@@ -29,7 +29,10 @@ from nextscale.model.tokenizer.gradient_checkpointing import checkpoint_blocks
 from nextscale.model.tokenizer.losses import DiscriminatorLoss, PatchDiscriminator, semantic_loss
 from nextscale.model.tokenizer.vision import build_vision_tower
 from nextscale.model.transformer.config import TransformerConfig
+from nextscale.model.transformer.generation.replay import Workspace
+from nextscale.model.transformer.generation.sampling import SamplingOptions
 from nextscale.model.transformer.generation.session import Session
+from nextscale.model.transformer.generation.steps import ScalePlan
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.network.attention import dot_product_attention
 from nextscale.model.transformer.network.bucketed_attention import BucketedAttention
@@ -134,17 +137,20 @@ def _attend(_layer: int, *heads: Tensor) -> Tensor:
 def generation_bytes(
     config: TransformerConfig, schedule: ScaleSchedule, rows: int, dtype: torch.dtype = torch.bfloat16
 ) -> int:
-    """Return the peak bytes of generating an image: the KV cache and the finest scale's forward pass.
+    """Return the peak bytes of generating an image: the KV cache and the sampling of the finest scale.
 
     `rows` is the batch size, which classifier-free guidance doubles.
     """
     model = Learner(config).build(1, dtype)
     model.config = config  # The KV cache is sized for all layers.
     with count_memory(model) as memory, torch.no_grad():
-        session = Session(model, rows, PROMPT_TOKENS + schedule.tokens + 1)
-        codes_BN = torch.empty(rows, schedule.tokens, dtype=torch.int64, device="meta")
-        sum_BChw = torch.empty(rows, config.codebook_width, *schedule.grids[-1], device="meta")
-        session.scale_states(range(rows), codes_BN, schedule, len(schedule.grids), sum_BChw)
+        capacity, scales = PROMPT_TOKENS + schedule.tokens + 1, len(schedule.grids)
+        plan = ScalePlan(schedule, scales, None, (1.0,), 1.0, SamplingOptions(), False, capacity)
+        codes_BN = torch.empty(rows, schedule.starts[-1], dtype=torch.int64, device="meta")
+        uniforms_BL = torch.zeros(rows, schedule.lengths[-1])
+        Session(model, Workspace(), rows, capacity).sample_scale(
+            plan, range(rows), codes_BN, [], uniforms_BL, None, None
+        )
     return memory.peak
 
 

@@ -1,158 +1,183 @@
-"""Implement the key-value cache for generation, and attention over it.
+"""Implement the static key-value cache for generation, and attention over it.
 
-Every row is as long as its own document. New positions attend to an exact slice of the row, because the
-fastest kernels allow neither padding nor a mask. On a GPU, however, a step with few positions is limited by
-kernel launches rather than by arithmetic. Such a step therefore attends to a padded window, and takes the
-rows' lengths from a tensor. Rows of any length then share a kernel, and no shape or argument depends on the
-lengths, as a CUDA graph requires.
+The cache has a fixed size, and knows nothing about the lengths of its rows. A step gets its rows and their
+lengths as tensors, so none of its shapes depends on them, as a CUDA graph requires. The attention kernel is
+the only part of generation that depends on the device:
 
-Shapes: R rows of the cache, B rows of a step, Q new positions of a row, T = B * Q, S positions so far, L
-layers, H heads, G key and value heads, D width of a head, P positions that a prefill stores.
+- The flash kernel reads the rows in place, each up to its own length. It needs half precision and a GPU from
+  Ampere on, and takes no mask.
+- A CPU attends to exact slices of the rows, because it can read the lengths without waiting.
+- Everything else copies a window of the rows, and masks it.
+
+Shapes: R rows of the cache, B rows of a step, Q new positions of a row, T = B * Q, S positions of a row, W
+positions of a window, L layers, H heads, G key and value heads, D width of a head.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable
 from itertools import groupby
 
-import numpy as np
 import torch
 from torch import Tensor
+from torch.nn.functional import pad
 
-from nextscale.model.portable_ops import copy_to_device
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.network.attention import Attend, dot_product_attention
-from nextscale.model.transformer.sequence.passes import Indices
+from nextscale.model.transformer.sequence.positions import rope_frequencies
 
 WINDOW = 256
-"""The multiple to which the cached keys' length is padded on a GPU, so that sequences can share a kernel.
+"""The multiple to which capacities and windows are rounded up, so that similar requests share their steps."""
 
-A step that appends more than this many positions to a sequence attends without padding instead.
-"""
+_Kernel = Callable[[Tensor, Tensor, Tensor], Tensor]
+"""A function from queries [B, Q, H, D] and one layer's keys and values [R, S, G, D] to outputs [T, H, D]."""
 
 
 class KeyValueCache:
     """A preallocated key-value cache for `rows` sequences of up to `capacity` positions each.
 
     Attributes:
-        lengths: the number of positions that each row currently holds.
+        frequencies: the result of `rope_frequencies`, with which the keys are rotated.
     """
 
     def __init__(self, config: TransformerConfig, rows: int, capacity: int, like: Tensor) -> None:
         """Allocate the cache with the device and dtype of the tensor `like`."""
-        self._has_windows = like.is_cuda
-        # Windows need zeros, because a mask does not hide a NaN in the padding.
-        new, room = (
-            (like.new_zeros, _round_up_to_window(capacity))
-            if self._has_windows
-            else (like.new_empty, capacity)
-        )
-        shape = (config.layers, rows, room, config.kv_heads, config.head_width)
-        self._keys_LRSGD, self._values_LRSGD = new(shape), new(shape)
-        self.lengths = [0] * rows
+        self.rows, self._room = rows, _count_room(capacity)
+        self.capacity = self._room - 1
+        # A mask does not hide a NaN in the unused part of a window. A CPU never reads that part.
+        new = like.new_empty if like.is_cpu else like.new_zeros
+        self._both_2LRSGD = new(2, config.layers, rows, self._room, config.kv_heads, config.head_width)
+        self.frequencies = rope_frequencies(config, like.device)
+        self._has_flash = _has_flash_kernel(like, config.head_width)
 
-    def fill(self, layer: int, row: int, keys_SGD: Tensor, values_SGD: Tensor) -> None:
-        """Replace the cached keys and values of one row in one layer, and set the row's length to match."""
-        self.lengths[row] = len(keys_SGD)
-        self._keys_LRSGD[layer, row, : len(keys_SGD)] = keys_SGD
-        self._values_LRSGD[layer, row, : len(keys_SGD)] = values_SGD
+    @property
+    def nbytes(self) -> int:
+        """The memory that the cache takes, in bytes."""
+        return self._both_2LRSGD.nbytes
 
-    def prepare_fill(self, spans: dict[int, tuple[int, int]]) -> Callable[[int, Tensor, Tensor], None]:
-        """Return a function that does what `fill` does for several rows at once.
+    def copy_row(self, row: int, targets_B: Tensor, length: int) -> None:
+        """Copy the first `length` positions of a row into other rows."""
+        self._both_2LRSGD[:, :, targets_B, :length] = self._both_2LRSGD[:, :, row, None, :length].clone()
 
-        The function takes a layer, and the keys and values [T, G, D] of a pack. `spans` maps each row to the
-        start and the stop of its document in that pack.
-        """
-        lengths = [stop - start for start, stop in spans.values()]
-        for row, length in zip(spans, lengths, strict=True):
-            self.lengths[row] = length
-        places = np.concatenate([np.arange(length) for length in lengths])
-        starts = np.repeat([start for start, _ in spans.values()], lengths)
-        indices = torch.from_numpy(np.stack([np.repeat(list(spans), lengths), places, starts + places]))
-        rows_P, places_P, sources_P = copy_to_device(indices, self._keys_LRSGD.device)
-
-        def fill(layer: int, keys_TGD: Tensor, values_TGD: Tensor) -> None:
-            self._keys_LRSGD[layer][rows_P, places_P] = keys_TGD[sources_P]
-            self._values_LRSGD[layer][rows_P, places_P] = values_TGD[sources_P]
-
-        return fill
-
-    def extend(self, rows: Sequence[int], count: int, visible_Q: Indices | None = None) -> Attend:
-        """Reserve `count` new positions in each row, and return the attention function for them.
-
-        That function stores the new keys and values, and lets the new positions attend to their whole row.
-        On a GPU, `visible_Q` can limit how many of the new positions each of them attends to.
-        """
-        before = [self.lengths[row] for row in rows]
-        for row in rows:
-            self.lengths[row] += count
-        if visible_Q is not None or (self._has_windows and count <= WINDOW):
-            return self._build_windowed_attention(rows, before, count, visible_Q)
-        return self._build_sliced_attention(rows, before, count)
-
-    def _build_sliced_attention(self, rows: Sequence[int], before: Sequence[int], count: int) -> Attend:
-        runs = list(_runs(rows, before))
-
-        def attend(layer: int, queries: Tensor, keys: Tensor, values: Tensor, /) -> Tensor:
-            q_BQHD, k_BQGD, v_BQGD = (x.view(-1, count, *x.shape[1:]) for x in (queries, keys, values))
-            mixed = []
-            for own, run in runs:
-                length = before[own.start]
-                keys_BSGD = self._keys_LRSGD[layer, run, : length + count]
-                values_BSGD = self._values_LRSGD[layer, run, : length + count]
-                keys_BSGD[:, length:], values_BSGD[:, length:] = k_BQGD[own], v_BQGD[own]
-                mixed.append(dot_product_attention(q_BQHD[own], keys_BSGD, values_BSGD, None))
-            return _join_runs(mixed)
-
-        return attend
-
-    def _build_windowed_attention(
-        self, rows: Sequence[int], before: Sequence[int], count: int, visible_Q: Indices | None
+    def extend(
+        self, rows_B: Tensor, starts_B: Tensor, count: int, window: int, ends_BQ: Tensor | None
     ) -> Attend:
-        runs, window = list(_runs(rows, [0] * len(rows))), _round_up_to_window(max(before) + count)
-        device = self._keys_LRSGD.device
-        rows_B1, before_B1 = np.array([rows, before])[..., None]
-        ends = before_B1 + (count if visible_Q is None else visible_Q)
-        indices = np.stack(np.broadcast_arrays(rows_B1, before_B1 + np.arange(count), ends))
-        rows_BQ, places_BQ, ends_BQ = copy_to_device(torch.from_numpy(indices), device)
-        # Build an additive mask once. torch would convert a boolean mask again in every layer.
-        # Its axis Q has a length of 1 if all new positions of a row see the same keys.
-        is_hidden_B1QS = torch.arange(window, device=device) >= ends_BQ[:, None, : ends.shape[1], None]
-        mask_B1QS = self._keys_LRSGD.new_zeros(is_hidden_B1QS.shape).masked_fill_(is_hidden_B1QS, -torch.inf)
+        """Return the attention function that stores `count` new positions in each row, and attends from them.
+
+        Args:
+            starts_B: the number of positions that each row already holds.
+            window: an upper bound for the lengths of the rows afterwards.
+            ends_BQ: how many of its row's positions each new position attends to. None means all.
+        """
+        # Padding that exceeds the capacity goes to the spare position at the end of its row.
+        places_BQ = (starts_B[:, None] + torch.arange(count, device=rows_B.device)).clamp(max=self.capacity)
+        firsts_B = rows_B * self._room
+        slots_T = (firsts_B[:, None] + places_BQ).flatten()
+        if ends_BQ is None and self._has_flash:
+            kernel = _build_flash_kernel(firsts_B, starts_B + count, count, window)
+        else:
+            ends_BQ = (starts_B + count)[:, None] if ends_BQ is None else ends_BQ
+            if rows_B.is_cpu and not torch.compiler.is_compiling():
+                kernel = _build_sliced_kernel(rows_B, ends_BQ, self._both_2LRSGD.dtype)
+            else:
+                kernel = _build_masked_kernel(rows_B, _build_mask(ends_BQ, window, self._both_2LRSGD.dtype))
 
         def attend(layer: int, queries: Tensor, keys: Tensor, values: Tensor, /) -> Tensor:
-            q_BQHD, k_BQGD, v_BQGD = (x.view(-1, count, *x.shape[1:]) for x in (queries, keys, values))
-            keys_RSGD, values_RSGD = self._keys_LRSGD[layer], self._values_LRSGD[layer]
-            keys_RSGD[rows_BQ, places_BQ], values_RSGD[rows_BQ, places_BQ] = k_BQGD, v_BQGD
-            mixed = []
-            for own, run in runs:
-                keys_BSGD, values_BSGD = keys_RSGD[run, :window], values_RSGD[run, :window]
-                mixed.append(dot_product_attention(q_BQHD[own], keys_BSGD, values_BSGD, mask_B1QS[own]))
-            return _join_runs(mixed)
+            keys_RSGD, values_RSGD = self._both_2LRSGD[0, layer], self._both_2LRSGD[1, layer]
+            keys_RSGD.flatten(0, 1).index_copy_(0, slots_T, keys)
+            values_RSGD.flatten(0, 1).index_copy_(0, slots_T, values)
+            return kernel(queries.unflatten(0, (-1, count)), keys_RSGD, values_RSGD)
 
         return attend
 
 
 def count_cache_bytes(config: TransformerConfig, capacity: int, dtype: torch.dtype) -> int:
-    """Return the bytes that one row of up to `capacity` positions takes in the cache on a GPU."""
-    position = 2 * config.layers * config.kv_heads * config.head_width
-    return position * _round_up_to_window(capacity) * dtype.itemsize
+    """Return the bytes that one row of up to `capacity` positions takes in the cache."""
+    return 2 * config.layers * config.kv_heads * config.head_width * _count_room(capacity) * dtype.itemsize
 
 
-def _runs(rows: Sequence[int], lengths: Sequence[int]) -> Iterator[tuple[slice, slice]]:
-    """Group a step's sequences into runs that are adjacent in the key-value cache and of equal length.
-
-    Yields each run as a slice of `rows` and a slice of the cache's rows. A run shares one attention call.
-    """
-    for _, group in groupby(range(len(rows)), lambda place: (rows[place] - place, lengths[place])):
-        places = list(group)
-        yield slice(places[0], places[-1] + 1), slice(rows[places[0]], rows[places[-1]] + 1)
-
-
-def _join_runs(mixed: list[Tensor]) -> Tensor:
-    """Concatenate the attention outputs [B, Q, H, D] of several groups of sequences into [T, H, D]."""
-    return (mixed[0] if len(mixed) == 1 else torch.cat(mixed)).flatten(0, 1)
-
-
-def _round_up_to_window(length: int) -> int:
+def round_up_to_window(length: int) -> int:
+    """Round a number of positions up to a multiple of `WINDOW`."""
     return -(-length // WINDOW) * WINDOW
+
+
+def _count_room(capacity: int) -> int:
+    """Return the length of a row that holds `capacity` positions and a spare one."""
+    return round_up_to_window(capacity + 1)
+
+
+def _has_flash_kernel(like: Tensor, head_width: int) -> bool:
+    if like.dtype not in (torch.bfloat16, torch.float16) or head_width % 8 or head_width > 256:
+        return False
+    if not like.is_cuda:
+        return like.is_meta  # Memory estimates use the meta device as a GPU.
+    is_built: bool = torch.backends.cuda.is_flash_attention_available()
+    return is_built and not torch.version.hip and torch.cuda.get_device_capability(like.device) >= (8, 0)
+
+
+def _build_flash_kernel(firsts_B: Tensor, lengths_B: Tensor, count: int, window: int) -> _Kernel:
+    """Treat the cache as packed sequences, of which the kernel reads only `lengths_B` positions each."""
+    queries = torch.arange(0, count * len(firsts_B) + 1, count, dtype=torch.int32, device=firsts_B.device)
+    keys, lengths_B = pad(firsts_B, (0, 1)).int(), lengths_B.int()
+
+    def kernel(*heads: Tensor) -> Tensor:
+        # `varlen_attn` wraps this operator, but importing the compiler for its first call takes seconds.
+        mixed_THD: Tensor = torch.ops.aten._flash_attention_forward(
+            *(x.flatten(0, 1) for x in heads),
+            queries,
+            keys,
+            count,
+            window,
+            0.0,
+            False,
+            False,
+            seqused_k=lengths_B,
+        )[0]
+        return mixed_THD
+
+    return kernel
+
+
+def _build_sliced_kernel(rows_B: Tensor, ends_BQ: Tensor, dtype: torch.dtype) -> _Kernel:
+    """Make one call for each run of rows that are adjacent in the cache and of equal length."""
+    rows, lengths, runs = rows_B.tolist(), ends_BQ[:, -1].tolist(), []
+    for (offset, length), group in groupby(range(len(rows)), lambda at: (rows[at] - at, lengths[at])):
+        places = list(group)
+        own = slice(places[0], places[-1] + 1)
+        mask = _build_mask(ends_BQ[own], length, dtype) if ends_BQ.shape[1] > 1 else None
+        runs.append((own, (slice(own.start + offset, own.stop + offset), slice(length)), mask))
+
+    def kernel(queries_BQHD: Tensor, keys_RSGD: Tensor, values_RSGD: Tensor) -> Tensor:
+        mixed = [
+            dot_product_attention(queries_BQHD[own], keys_RSGD[held], values_RSGD[held], mask)
+            for own, held, mask in runs
+        ]
+        return (mixed[0] if len(mixed) == 1 else torch.cat(mixed)).flatten(0, 1)
+
+    return kernel
+
+
+def _build_masked_kernel(rows_B: Tensor, mask_B1QW: Tensor) -> _Kernel:
+    """Attend to a copy of the rows' windows, in a form that torch's memory-efficient kernel accepts.
+
+    That kernel needs as many key heads as query heads. Otherwise, torch would store all scores.
+    """
+
+    def kernel(queries_BQHD: Tensor, keys_RSGD: Tensor, values_RSGD: Tensor) -> Tensor:
+        windows = [x[:, : mask_B1QW.shape[3]].index_select(0, rows_B) for x in (keys_RSGD, values_RSGD)]
+        (rows, count, heads, width), groups = queries_BQHD.shape, keys_RSGD.shape[2]
+        if mask_B1QW.shape[2] > 1:
+            keys_BWHD, values_BWHD = (x.repeat_interleave(heads // groups, dim=2) for x in windows)
+            return dot_product_attention(queries_BQHD, keys_BWHD, values_BWHD, mask_B1QW).flatten(0, 1)
+        # All queries of a row have the same mask, so the heads of a group can count as more queries.
+        folded = queries_BQHD.reshape(rows, count, groups, -1, width).transpose(2, 3).flatten(1, 2)
+        mixed = dot_product_attention(folded, windows[0], windows[1], mask_B1QW)
+        return mixed.reshape(rows * count, -1, groups, width).transpose(1, 2).flatten(1, 2)
+
+    return kernel
+
+
+def _build_mask(ends_BQ: Tensor, window: int, dtype: torch.dtype) -> Tensor:
+    """Return an additive mask [B, 1, Q, W]. torch would convert a boolean mask again in every layer."""
+    is_hidden_B1QW = torch.arange(window, device=ends_BQ.device) >= ends_BQ[:, None, :, None]
+    return torch.zeros_like(is_hidden_B1QW, dtype=dtype).masked_fill_(is_hidden_B1QW, -torch.inf)

@@ -5,13 +5,11 @@ Shapes: B samples, L positions of a sample, V ids.
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from dataclasses import dataclass
 
 import torch
 from torch import Tensor
 
-from nextscale.model.portable_ops import copy_to_device
 from nextscale.model.transformer.generation.sampling_options import OPTIONS
 from nextscale.model.transformer.generation.sampling_options import SamplingOptions as SamplingOptions
 
@@ -40,27 +38,10 @@ class TextSampling:
             raise ValueError(f"sampling options out of range: {self}")
 
 
-def draw(
-    logits_BLV: Tensor,
-    temperature: float,
-    top_k: int,
-    top_p: float,
-    generators: Sequence[torch.Generator],
-) -> Tensor:
-    """Sample ids [B, L] from logits in fp32 with temperature, top-k and top-p, and a generator per row."""
-    uniforms_BL = _uniforms(generators, logits_BLV.shape[1], logits_BLV.device)
-    return _pick(logits_BLV, uniforms_BL, temperature, top_k, top_p)
-
-
-def _uniforms(generators: Sequence[torch.Generator], length: int, device: torch.device) -> Tensor:
-    """Return uniform random numbers [B, L] in [0, 1), generated on the CPU to be the same on any device."""
-    return copy_to_device(torch.stack([torch.rand(length, generator=g) for g in generators]), device)
-
-
-def _pick(logits_BLV: Tensor, uniforms_BL: Tensor, temperature: float, top_k: int, top_p: float) -> Tensor:
+def pick(logits_BLV: Tensor, uniforms_BL: Tensor, temperature: float, top_k: int, top_p: float) -> Tensor:
     """Sample ids [B, L] from logits by inverse transform sampling, with one given uniform number each.
 
-    Each position depends only on its own logits and its own number.
+    Each position depends only on its own logits and its own number. The axis L may be missing.
     """
     if temperature < _MIN_TEMPERATURE:
         temperature, top_k = 1.0, 1

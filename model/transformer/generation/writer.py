@@ -1,18 +1,19 @@
 """Define a generation request, and `Writer`, the state of one document while it is being generated.
 
-Shapes: L codes of a scale, N codes so far, V codes, E hidden width, C x H x W features of an image.
+Shapes: L codes of a scale, N codes so far.
 """
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Container, Sequence
 from dataclasses import dataclass, field, replace
 
 import numpy as np
+import numpy.typing as npt
 import torch
 from torch import Tensor
 
-from nextscale.model.portable_ops import copy_to_device
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.generation.sampling_options import Branch
@@ -112,20 +113,16 @@ def has_images(parts: Sequence[Part]) -> bool:
 
 @dataclass
 class UnfinishedImage:
-    """The state of an image during generation: its schedule, its next scale and its codes so far [N]."""
+    """The state of an image during generation: its schedule, its next scale and its codes so far [N].
+
+    The tensors are on the model's device.
+    """
 
     schedule: ScaleSchedule
     codes_N: Tensor
     scale: int = 1
     log_probabilities: list[Tensor] = field(default_factory=list)
     """The log-probabilities [L] of the sampled codes, one tensor for each scored scale so far."""
-    sum_CHW: Tensor | None = None
-    """The running sum of the upsampled code embeddings of the scales generated so far.
-
-    It is kept only if the model predicts each scale from that sum (`input_features` is `accumulated`).
-    """
-    finite: list[Tensor] = field(default_factory=list)
-    """For each scale so far, a scalar that says whether its logits were finite, if the codes are on a GPU."""
 
 
 @dataclass
@@ -136,20 +133,17 @@ class Writer:
     rows: dict[Branch, int]
     """The index of this document's sequence in the key-value cache, for each classifier-free guidance branch.
     """
+    device: torch.device
+    """The device that holds the codes of the unfinished image."""
     parts: list[Part] = field(default_factory=list)
     ids: list[int] = field(default_factory=list)
     """The token ids of the text that is currently being generated."""
+    ahead: deque[int] = field(default_factory=deque)
+    """The tokens that the device has sampled after `ids`, and that have not been handled yet."""
     image: UnfinishedImage | None = None
-    hidden_E: Tensor | None = None
-    """The hidden state at the document's latest position, from which the next text token is predicted.
-
-    It comes from the guidance branch that sees the whole context.
-    """
     finished: bool = False
     skipped_scales: int = 0
     """The number of finest scales that are not generated for this document's image."""
-    codes_device: str | torch.device = "cpu"
-    """The device that holds the codes of the unfinished image."""
 
     def __post_init__(self) -> None:
         self.generator = torch.Generator().manual_seed(self.request.seed)
@@ -158,12 +152,10 @@ class Writer:
 
     @property
     def kind(self) -> tuple[object, ...]:
-        """A key for batching the next generation step: `("text",)`, or the image's schedule and
-        scale.
-
-        Documents with equal keys go through the model in one call.
-        """
-        return ("text",) if self.image is None else (self.image.schedule, self.image.scale)
+        """A key for batching the next generation step. Documents with equal keys take it together."""
+        if self.image is None:
+            return ("text", bool(self.ids))
+        return (self.image.schedule, self.image.scale, self.source is not None)
 
     @property
     def scales(self) -> int:
@@ -192,30 +184,39 @@ class Writer:
         return whole + (self.image.scale - 1 if self.image else 0)
 
     @property
-    def reads_images(self) -> bool:
-        """Whether the context or the generated parts so far contain an image."""
-        return has_images(self.request.context) or has_images(self.parts)
+    def source(self) -> ImagePart | None:
+        """The last finished image of the context and the generated parts, if there is one."""
+        parts = reversed([*self.request.context, *self.parts])
+        return next((part for part in parts if isinstance(part, ImagePart)), None)
 
-    def read_so_far(self, config: TransformerConfig) -> list[Part]:
-        """Return the document's texts and images so far: the context, then the finished generated parts.
+    def seen_by(self, branch: Branch, config: TransformerConfig) -> list[Part]:
+        """Return the context and the finished generated parts that a guidance branch is conditioned on.
 
         Generated text is marked as not predicted. With `config.read_again`, each generated image is followed
         by a copy that is only context.
         """
-        parts: list[Part] = list(self.request.context)
+        parts = self.request.seen_by(branch)
         for part in self.parts:
-            if isinstance(part, TextPart):
-                parts.append(replace(part, loss=False))
-            else:
+            if isinstance(part, ImagePart) and branch != "nothing":
                 parts += [part, replace(part, loss=False)] if config.read_again else [part]
+            elif branch == "everything":
+                parts.append(replace(part, loss=False))
         return parts
+
+    def draw_uniforms(self, count: int) -> Tensor:
+        """Return the document's next uniform numbers. They come from the CPU on every device."""
+        return torch.rand(count, generator=self.generator)
+
+    def peek_uniforms(self, count: int) -> Tensor:
+        """Return what `draw_uniforms` would, and leave the numbers to be drawn again."""
+        return torch.rand(count, generator=self.generator.clone_state())
 
     def begin_image(self) -> None:
         """Store the text generated so far as a finished part, and start a new image."""
         assert self.request.schedule is not None
         self._keep_text()
         self.image = UnfinishedImage(
-            self.request.schedule, torch.empty(0, dtype=torch.int64, device=self.codes_device)
+            self.request.schedule, torch.empty(0, dtype=torch.int64, device=self.device)
         )
 
     @property
@@ -225,64 +226,46 @@ class Writer:
         return self.image.codes_N
 
     @property
-    def written(self) -> Tensor:
-        """The codes [N] of the most recently finished image."""
-        image = next(part for part in reversed(self.parts) if isinstance(part, ImagePart))
-        return torch.from_numpy(image.targets)
+    def is_constrained(self) -> bool:
+        """Whether the request may change the sampled codes of the next scale."""
+        return self.request.revise is not None or len(self.request.prefix) > len(self.codes)
 
-    @property
-    def hidden(self) -> Tensor:
-        """The hidden state [E] from which the next text token is predicted."""
-        assert self.hidden_E is not None
-        return self.hidden_E
-
-    def constrain_codes(self, codes_L: Tensor) -> Tensor:
-        """Apply the request's `revise` callback and fixed `prefix` to the sampled codes of the next scale."""
+    def constrain_codes(self, codes_N: Tensor, codes_L: Tensor) -> Tensor:
+        """Apply the request's `revise` and `prefix` to a scale's sampled codes. Both are CPU tensors."""
         if self.request.revise:
-            codes_L = self.request.revise(self.codes, codes_L)
-        given = self.request.prefix[len(self.codes) :][: len(codes_L)]
+            codes_L = self.request.revise(codes_N, codes_L)
+        given = self.request.prefix[len(codes_N) :][: len(codes_L)]
         return torch.cat([torch.tensor(given, dtype=torch.int64), codes_L[len(given) :]])
 
-    def take_codes(self, codes_L: Tensor, logits_LV: Tensor | None, temperature: float) -> None:
-        """Append a scale's sampled codes to the image. The last scale completes it, and may end the document.
+    def take_scale(self, codes_N: Tensor, log_probabilities_L: Tensor) -> None:
+        """Advance the image by one scale, given its codes with that scale's, and that scale's scores."""
+        assert self.image is not None
+        if self.image.scale <= self.request.scored_scales:
+            self.image.log_probabilities.append(log_probabilities_L)
+        self.image.codes_N, self.image.scale = codes_N, self.image.scale + 1
 
-        Logits are needed only for scored scales. The codes of skipped scales are set to 0.
+    def end_image(self, codes: npt.NDArray[np.int64], log_probabilities: npt.NDArray[np.float32]) -> None:
+        """Store the finished image, which ends the document unless the request has `until_end`.
+
+        The codes of skipped scales are set to 0.
         """
         assert self.image is not None
-        codes_L = self.constrain_codes(codes_L)
-        scored = self.image.log_probabilities
-        if self.image.scale <= self.request.scored_scales:
-            assert logits_LV is not None
-            codes_L1 = copy_to_device(codes_L[:, None], logits_LV.device)
-            # Greedy decoding is top-1 sampling at a temperature of 1.
-            scored.append((logits_LV / (temperature or 1.0)).log_softmax(-1).gather(-1, codes_L1)[:, 0])
-        self.image.codes_N = torch.cat([self.image.codes_N, codes_L])
-        self.image.scale += 1
-        if self.image.scale > self.scales:
-            schedule, scales = self.image.schedule, self.scales if self.skipped_scales else None
-            codes = np.pad(self.codes.numpy(), (0, schedule.tokens - len(self.codes)))
-            scores = torch.cat(scored).cpu().numpy() if scored else None
-            self.end_image(ImagePart(schedule, codes, codes, scales=scales, log_probabilities=scores))
-
-    def end_image(self, part: ImagePart) -> None:
-        """Store the finished image, which ends the document unless the request has `until_end`."""
-        self.parts.append(part)
+        schedule, scales = self.image.schedule, self.scales if self.skipped_scales else None
+        codes = np.pad(codes, (0, schedule.tokens - len(codes)))
+        scores = log_probabilities if len(log_probabilities) else None
+        self.parts.append(ImagePart(schedule, codes, codes, scales=scales, log_probabilities=scores))
         self.image = None
         self.finished = not self.request.until_end
 
-    def take_id(self, token: int, ends: Container[int | None], boi: int) -> bool:
-        """Handle a sampled token: begin an image for `boi`, end the text for any of `ends`, or append it.
-
-        Returns whether the token was appended to the text.
-        """
+    def take_id(self, token: int, ends: Container[int | None], boi: int) -> None:
+        """Handle a sampled token: begin an image for `boi`, end the text for any of `ends`, or append it."""
+        self.draw_uniforms(1)  # The token was sampled with this number.
         if token == boi:
             self.begin_image()
         elif token in ends:
             self.end_text()
         else:
             self.ids.append(token)
-            return True
-        return False
 
     def end_text(self) -> None:
         """End the text that is being generated, and then either begin an image or finish the document.
@@ -297,6 +280,7 @@ class Writer:
             self.finished = True
 
     def _keep_text(self) -> None:
+        self.ahead.clear()
         if self.ids:
             self.parts.append(TextPart(tuple(self.ids)))
             self.ids = []

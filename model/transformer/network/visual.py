@@ -1,41 +1,36 @@
 """Compute the transformer's inputs at image positions, from embeddings of codes, scales and markers.
 
 A block's *label* is the embedding of its scale and of the image's number of scales. The *connector* is the
-small MLP that maps code features to the hidden width.
+small MLP that maps code features to the hidden width. Training and generation both compute the features from
+the tables of `cell_tables.py`. A pack has one set of tables for all its images. Generation has the tables of
+one block of one image, and applies them to a batch of codes.
 
-Shapes: I images of one schedule, N tokens of an image, M positions of an image, P positions of several
-images, L labels, H x W cells of a grid, C width of a code's row, E hidden width, K residual convolutions of
-the tokenizer, F parameters of one convolution, Q cells of a pass.
+Shapes: B rows of a batch, N codes of a row, P cells, L labels, C width of a code's row, A = B * C, E hidden
+width, F features of a cell, T positions of the images of a pack. `cell_tables.py` has the other letters.
 """
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Sequence
 
 import numpy as np
 import torch
 from torch import Tensor, nn
-from torch.nn.functional import embedding, gelu, interpolate, pad
+from torch.nn.functional import embedding, gelu, pad
 
-from nextscale.model.portable_ops import copy_to_device, resize_by_area
-from nextscale.model.residual_convolutions import convolve, filter_width
-from nextscale.model.scales import ScaleSchedule
-from nextscale.model.transformer.config import ContextMode, TransformerConfig
-from nextscale.model.transformer.network.extra_inputs import (
-    ExtraInputs,
-    optional_source_features,
-    source_features,
+from nextscale.model.autocast import suspend_autocast
+from nextscale.model.portable_ops import copy_together
+from nextscale.model.residual_convolutions import convolve_maps, filter_width
+from nextscale.model.transformer.config import TransformerConfig
+from nextscale.model.transformer.network.cell_tables import (
+    CellTables,
+    ImageLayout,
+    build_cell_tables,
+    count_window_cells,
 )
-from nextscale.model.transformer.network.joined_scales import (
-    build_extra_features,
-    build_pass_features,
-    join_scales,
-)
+from nextscale.model.transformer.network.extra_inputs import POSITION_FEATURES, WINDOW_CELLS, ExtraInputs
 from nextscale.model.transformer.sequence.layout import ImageGroup
-from nextscale.model.transformer.sequence.passes import Indices, PassInputs
-
-Blocks = dict[int, Tensor]
-"""A map from a scale's number to the input features [P, C or more] of its cells, image after image."""
+from nextscale.model.transformer.sequence.passes import PassInputs
 
 
 class VisualEmbedding(nn.Module):
@@ -50,6 +45,7 @@ class VisualEmbedding(nn.Module):
 
     def __init__(self, config: TransformerConfig) -> None:
         super().__init__()
+        self._config = config
         self.accumulated = config.input_features == "accumulated"
         self.codebook = nn.Embedding(config.codebook_size, config.codebook_width)
         self.widen = nn.Linear(config.codebook_width, config.hidden)
@@ -82,362 +78,160 @@ class VisualEmbedding(nn.Module):
             self.filters.weight.copy_(filters_KF)
 
     def forward(self, images: Sequence[ImageGroup]) -> Tensor:
-        """Return the input embeddings [P, E] at all positions of a pack's images, group after group.
+        """Return the input embeddings [T, E] at all positions of a pack's images, group after group.
 
         Every layer is called exactly once, even if there are no images. Processes that train together on
         different packs must gather weights and reduce gradients in the same order.
         """
-        none = torch.empty(0, dtype=torch.int64, device=self.markers.weight.device)
-        codes = [group.inputs_IN.flatten() for group in images]
-        source_codes = [group.source[1].flatten() if group.source else none for group in images]
-        *rows, no_rows = _apply_in_one_call(self.codebook, [*codes, *source_codes, none])
-        filters_KF = self._filters()
-        if filters_KF is not None:  # The filters must get a gradient even if no scales are summed.
-            no_rows = no_rows + filters_KF[:0, :1]
-        no_cells = pad(no_rows, (0, sum(self._feature_widths()[1:])))
-        if none.is_cuda:
-            return self._embed_joined_scales(images, rows, filters_KF, no_cells)
-        blocks = [
-            self._blocks(
-                rows_PC.reshape(*group.inputs_IN.shape, -1),
-                filters_KF,
-                group.schedule,
-                group.mode,
-                group.scales,
-                group.source
-                and _sum(source_PC.view(*group.source[1].shape, -1), filters_KF, group.source[0]),
-            )
-            for group, rows_PC, source_PC in zip(images, rows, rows[len(images) :], strict=False)
-        ]
-        cells = [cells_PC for found in blocks for cells_PC in found.values()]
-        *shown, nothing = _apply_in_one_call(self._connect, [*cells, no_cells])
-        labels_LE = self._labels(
-            [(s, len(g.schedule.grids)) for g, found in zip(images, blocks, strict=True) for s in (1, *found)]
+        groups = [(_describe_layout(group), len(group.inputs_IN)) for group in images]
+        labels = [(scale, len(one.schedule.grids)) for one, _ in groups for scale in (1, *one.scales)]
+        on_cpu = (
+            torch.arange(2, dtype=torch.int32),
+            *_index_positions(groups),
+            *tabulate_labels(labels, self.scale.embedding_dim),
+            *build_cell_tables(groups, self._config),
         )
-        markers_2E = self.markers(torch.arange(2, device=none.device))
-        inputs = _lay_out(images, [len(found) for found in blocks], shown, labels_LE, markers_2E)
-        return torch.cat([*inputs, nothing + labels_LE[:0] + markers_2E[:0]])
-
-    def _embed_joined_scales(
-        self,
-        images: Sequence[ImageGroup],
-        rows: Sequence[Tensor],
-        filters_KF: Tensor | None,
-        no_cells: Tensor,
-    ) -> Tensor:
-        """Compute the result of `forward` in few operators, which round differently.
-
-        `rows` holds the code embeddings of each group, followed by those of each group's source images.
-        """
-        cells = [
-            self._join_cells(group, rows_PC, source_PC, filters_KF)
-            for group, rows_PC, source_PC in zip(images, rows, rows[len(images) :], strict=False)
-        ]
-        cells_PE = self._connect(torch.cat([*cells, no_cells]))
-        labels = [
-            (scale, len(group.schedule.grids)) for group in images for scale in (1, *_list_scales(group))
-        ]
-        labels_LE = self._labels(labels)
-        markers_2E = self.markers(torch.arange(2, device=no_cells.device))
-        inputs_P, label_P = copy_to_device(torch.from_numpy(_index_positions(images)), no_cells.device)
-        no_label_1E = labels_LE.new_zeros(1, labels_LE.shape[1])
-        inputs_PE = embedding(inputs_P, torch.cat([markers_2E, cells_PE]))
-        return inputs_PE + embedding(label_P, torch.cat([no_label_1E, labels_LE]))
-
-    def _join_cells(
-        self, group: ImageGroup, rows_PC: Tensor, source_PC: Tensor, filters_KF: Tensor | None
-    ) -> Tensor:
-        """Return the features [P, C or more] that `_blocks` gives a group, image after image."""
-        schedule, scales, behind = group.schedule, _list_scales(group), int(group.mode == "shifted")
-        rows_INC, grids = (
-            rows_PC.reshape(*group.inputs_IN.shape, -1),
-            schedule.grids[scales.start - 1 : scales.stop - 1],
+        markers_2, inputs_T, label_T, scales_L, counts_LE, *rest = copy_together(
+            on_cpu, self.markers.weight.device
         )
-        if not scales:
-            return rows_PC.new_zeros(0, sum(self._feature_widths()))
-        source = None
-        if group.mode == "final":
-            features_ICP = _sum(rows_INC, filters_KF, schedule, scales[-1]).flatten(2)
-        elif self.accumulated or group.source:
-            sums_KICHW = torch.stack(_contributions(rows_INC, filters_KF, schedule, len(scales))).cumsum(0)
-            features_ICP = join_scales([resize_by_area(*one) for one in zip(sums_KICHW, grids, strict=True)])
-        if group.source:
-            source_ICHW = _sum(source_PC.view(*group.source[1].shape, -1), filters_KF, group.source[0])
-            source = join_scales([resize_by_area(source_ICHW, grid) for grid in grids]), features_ICP
-        if group.mode != "final" and not self.accumulated:
-            coarser = (_on_grid(rows_INC, schedule, scale - behind) for scale in scales)
-            features_ICP = join_scales([_resample(*one) for one in zip(coarser, grids, strict=True)])
-        parts = [features_ICP.mT]
-        if self.extra and self.extra.widths:
-            parts += build_extra_features(self.extra, grids, features_ICP, source)
+        codes = [one.flatten() for g in images for one in (g.inputs_IN, *(g.source or ())[1:])]
+        tables, rows_NBC = CellTables(*rest), self.embed_codes(torch.cat([markers_2[:0], *codes])[None])
+        cells_BPE, known = self.embed_cells(tables, rows_NBC)
         if self.passes:
-            own_ICP = rows_INC[:, schedule.starts[1] :][:, : features_ICP.shape[2]].mT if behind else None
-            parts += build_pass_features(self.passes, grids, features_ICP, own_ICP)
-        return torch.cat(parts, dim=2).flatten(0, 1)
+            cells_BPE = cells_BPE + self.embed_passes(tables, rows_NBC, known)
+        inputs_TE = embedding(inputs_T, torch.cat([self.markers(markers_2), cells_BPE.squeeze(0)]))
+        return inputs_TE + _gather(self.embed_labels(scales_L, counts_LE), label_T)
 
-    def _blocks(
-        self,
-        rows_INC: Tensor,
-        filters_KF: Tensor | None,
-        schedule: ScaleSchedule,
-        mode: ContextMode,
-        scales: int | None = None,
-        source_ICHW: Tensor | None = None,
-    ) -> Blocks:
-        """Compute the transformer's input features at each scale, from the images' code embeddings.
+    def embed_codes(self, codes_BN: Tensor) -> Tensor:
+        """Return the fp32 embeddings [1 + N, B, C] of codes, after the row of zeros that tables need."""
+        return pad(self.codebook(codes_BN.T).float(), (0, 0, 0, 0, 1, 0))
 
-        `mode` selects the coarser scales' codes (`shifted`), each scale's own codes (`native`), or only the
-        sum of all scales (`final`). If `scales` is given, later scales are left out.
-        """
-        last = scales or len(schedule.grids)
-        if mode == "final":
-            return {last: self._cells(_sum(rows_INC, filters_KF, schedule, last)).flatten(0, 1)}
-        behind = 1 if mode == "shifted" else 0
-        needs_sums = self.accumulated or source_ICHW is not None
-        added = _contributions(rows_INC, filters_KF, schedule, last - behind) if needs_sums else []
-        blocks = {}
-        for scale in range(1 + behind, last + 1):
-            grid, source_IMF = schedule.grids[scale - 1], None
-            if needs_sums:
-                features_ICHW = resize_by_area(torch.stack(added[: scale - behind]).sum(0), grid)
-            # Only predicted images have a source, so the sum covers coarser scales.
-            if source_ICHW is not None:
-                source_IMF = source_features(source_ICHW, features_ICHW)
-            if not self.accumulated:
-                features_ICHW = _resample(_on_grid(rows_INC, schedule, scale - behind), grid)
-            own_ICHW = _on_grid(rows_INC, schedule, scale) if behind and self.passes else None
-            blocks[scale] = self._cells(features_ICHW, source_IMF, own_ICHW).flatten(0, 1)
-        return blocks
+    def embed_cells(
+        self, tables: CellTables, rows_NBC: Tensor, has_source_B: Tensor | None = None
+    ) -> tuple[Tensor, tuple[Tensor, Tensor]]:
+        """Return the cells' input embeddings [B, P, E], without their labels and the part of `embed_passes`.
 
-    def block(
-        self,
-        codes_IN: Tensor,
-        schedule: ScaleSchedule,
-        scale: int,
-        sources: Sequence[Tensor | None] = (),
-        sum_ICHW: Tensor | None = None,
-    ) -> Tensor:
-        """Return the input embeddings [I, H * W, E] from which one scale is predicted.
-
-        For scale 1, the input is `<boi>`. Only the codes of coarser scales are needed. `sources` holds each
-        image's previous image, as returned by `summed`, or None. `sum_ICHW` is the sum of the coarser scales'
-        `contribution`s, if the caller has kept it.
-
-        After scale 1, a model with passes also needs the result of `embed_pass` added to each pass's cells.
-        """
-        if scale == 1:
-            return self._marker(0, codes_IN) + self._labels([(scale, len(schedule.grids))])
-        return self.embed_coarser_scales(codes_IN, schedule, scale, sources, sum_ICHW)[0]
-
-    def embed_coarser_scales(
-        self,
-        codes_IN: Tensor,
-        schedule: ScaleSchedule,
-        scale: int,
-        sources: Sequence[Tensor | None],
-        sum_ICHW: Tensor | None,
-    ) -> tuple[Tensor, Tensor]:
-        """Resize the coarser scales' features to the grid of `scale`, and embed them as that scale's input.
-
-        Returns the embeddings [I, H * W, E] and the resized features [I, C, H, W]. `block` describes the
-        arguments, but `scale` must be at least 2.
-        """
-        grid, has_source = schedule.grids[scale - 1], any(source is not None for source in sources)
-        if self.accumulated or has_source:
-            if sum_ICHW is None:
-                sum_ICHW = _sum(self.codebook(codes_IN), self._filters(), schedule, scale - 1)
-            features_ICHW = resize_by_area(sum_ICHW, grid)
-        source_IMF = optional_source_features(sources, features_ICHW) if has_source else None
-        if not self.accumulated:
-            features_ICHW = _resample(_on_grid(self.codebook(codes_IN), schedule, scale - 1), grid)
-        label_1E = self._labels([(scale, len(schedule.grids))])
-        return self._connect(self._cells(features_ICHW, source_IMF)) + label_1E, features_ICHW
-
-    def embed_pass(self, coarse_ICHW: Tensor, codes_IM: Tensor, cells: Indices) -> Tensor:
-        """Return the embeddings [I, Q, E] that condition the cells of one pass on the earlier passes.
+        The second result holds the features that `embed_passes` needs from the coarser scales and the grid.
 
         Args:
-            coarse_ICHW: the resized features from `embed_coarser_scales`.
-            codes_IM: the codes of this scale. Only the codes of earlier passes affect the result.
-            cells: the cells of the pass, from `list_pass_cells`.
+            rows_NBC: the result of `embed_codes`. A predicted block reads only the codes of coarser scales.
+            has_source_B: whether each row sees the source image of the tables. By default, all rows do.
+                Any leading axes are added to the embeddings.
+        """
+        with suspend_autocast(rows_NBC):
+            resized_UA = self._resize_maps(tables, rows_NBC)
+        counts, dtype = count_window_cells(self._config), self.codebook.weight.dtype
+        windows_PZBC = _gather(resized_UA, tables.windows_PZ).unflatten(2, rows_NBC.shape[1:])
+        own_BPC1, neighbours_BPCZ, source_BPCZ, so_far_BPC1, coarse_BPCZ = torch.split(
+            windows_PZBC.permute(2, 0, 3, 1), list(counts.values()), dim=3
+        )
+        constants_PF = tables.constants_UF
+        if constants_PF.numel():
+            constants_PF = embedding(tables.constants_P, constants_PF).to(dtype)
+        features = {}
+        if self.extra and "position" in self.extra:
+            features["position"], constants_PF = constants_PF.tensor_split([POSITION_FEATURES], dim=1)
+        if counts["neighbours"]:
+            features["neighbours"] = (neighbours_BPCZ - own_BPC1).flatten(2)
+        if counts["source"]:
+            centre_BPC1 = source_BPCZ[..., WINDOW_CELLS // 2, None]
+            source_BPF = torch.cat(
+                [(centre_BPC1 - so_far_BPC1).flatten(2), (source_BPCZ - centre_BPC1).flatten(2)], 2
+            )
+            features["source"] = (
+                source_BPF if has_source_B is None else source_BPF * has_source_B[..., None, None]
+            )
+        inputs_BPE = self.connect(gelu(self.widen(own_BPC1.flatten(2).to(dtype))))
+        for name, network in self.extra.items() if self.extra else ():
+            if name in features:
+                inputs_BPE = inputs_BPE + network(features[name].to(dtype))
+        return inputs_BPE, (coarse_BPCZ.flatten(2), constants_PF)
+
+    def embed_passes(
+        self, tables: CellTables, rows_NBC: Tensor, known: tuple[Tensor, Tensor], cells: slice = slice(None)
+    ) -> Tensor:
+        """Return the embeddings [B, P, E] that condition some cells on the earlier passes of their scale.
+
+        `known` comes from `embed_cells`. `rows_NBC` must include the codes of the earlier passes.
         """
         assert self.passes is not None
-        own_ICHW = self.codebook(codes_IM).mT.reshape(coarse_ICHW.shape)
-        inputs_IQE: Tensor = self.passes(
-            self.passes.features(coarse_ICHW, own_ICHW, cells).to(own_ICHW.dtype)
+        coarse_BPF, constants_PF = known[0][:, cells], known[1][cells]
+        earlier_PZA = embedding(tables.earlier_PZ[cells], rows_NBC.flatten(1), padding_idx=0)
+        earlier_BPF = earlier_PZA.unflatten(2, rows_NBC.shape[1:]).permute(2, 0, 3, 1).flatten(2)
+        features_BPF = torch.cat(
+            [coarse_BPF, earlier_BPF, constants_PF.expand(len(coarse_BPF), -1, -1)], dim=2
         )
-        return inputs_IQE
+        inputs_BPE: Tensor = self.passes(features_BPF.to(self.codebook.weight.dtype))
+        return inputs_BPE
 
-    def contribution(self, codes_IN: Tensor, schedule: ScaleSchedule, scale: int) -> Tensor:
-        """Return the features [I, C, H, W] on the last grid that one scale adds to the sum of all scales."""
-        enlarged_ICHW = _resample(_on_grid(self.codebook(codes_IN), schedule, scale), schedule.grids[-1])
-        return convolve(enlarged_ICHW, self._filters(), scale - 1, len(schedule.grids))
+    def embed_labels(self, scales_L: Tensor, counts_LE: Tensor) -> Tensor:
+        """Embed the result of `tabulate_labels`, as one vector for each label: [L, E]."""
+        counts_LE = (counts_LE / self.count_divisor).to(self.scale.weight.dtype)
+        labels_LE: Tensor = self.scale(scales_L) + self.scale_count(counts_LE)
+        return labels_LE
 
-    def summed(self, codes_IN: Tensor, schedule: ScaleSchedule) -> Tensor:
-        """Return the sum of all scales' upsampled code embeddings on the last grid: [I, C, H, W]."""
-        return _sum(self.codebook(codes_IN), self._filters(), schedule)
-
-    def context(
-        self, codes_IN: Tensor, schedule: ScaleSchedule, mode: ContextMode
-    ) -> Iterator[tuple[int, Tensor]]:
-        """Yield each scale's number and input embeddings [I, H * W, E] for images that are only context."""
-        for scale, cells_PC in self._blocks(self.codebook(codes_IN), self._filters(), schedule, mode).items():
-            inputs_PE = self._connect(cells_PC) + self._labels([(scale, len(schedule.grids))])
-            yield scale, inputs_PE.view(len(codes_IN), -1, inputs_PE.shape[-1])
-
-    def eoi(self, codes_IN: Tensor) -> Tensor:
-        """Return the embedding of `<eoi>` for each image: [I, 1, E]."""
-        return self._marker(1, codes_IN)
-
-    def _connect(self, features: Tensor) -> Tensor:
-        """Project the features of image tokens to the transformer's input embeddings [..., E].
-
-        The code features go through the connector MLP. Any features for extra inputs or for passes, which
-        `_cells` appends, go through their own networks, and the results are summed.
-        """
-        own, extra, passes = torch.split(
-            features.to(self.codebook.weight.dtype), self._feature_widths(), dim=-1
-        )
-        inputs: Tensor = self.connect(gelu(self.widen(own)))
-        if self.extra and self.extra.widths:
-            inputs = inputs + self.extra(extra)
-        return inputs + self.passes(passes) if self.passes else inputs
-
-    def _feature_widths(self) -> list[int]:
-        """Return the widths of the three parts of an image token's input features, with 0 for an unused part.
-
-        The parts are the code embedding, the extra inputs such as position, and the input for sampling in
-        passes.
-        """
-        extra, passes = sum(self.extra.widths) if self.extra else 0, self.passes.width if self.passes else 0
-        return [self.codebook.embedding_dim, extra, passes]
-
-    def _cells(
-        self, features_ICHW: Tensor, source_IMF: Tensor | None = None, own_ICHW: Tensor | None = None
-    ) -> Tensor:
-        """Flatten a grid's features to [I, H * W, C], and append the features of any extra inputs and passes.
-
-        `own_ICHW` has the code rows of a scale that is predicted in passes.
-        """
-        parts = [cells_IMC := _cells(features_ICHW)]
-        if self.extra:
-            parts += self.extra.features(features_ICHW, source_IMF)
-        if self.passes and own_ICHW is not None:
-            parts.append(self.passes.features(features_ICHW, own_ICHW))
-        elif self.passes:
-            parts.append(cells_IMC.new_zeros(*cells_IMC.shape[:2], self.passes.width))
-        return torch.cat(parts, dim=2) if len(parts) > 1 else cells_IMC
-
-    def _marker(self, which: int, codes_IN: Tensor) -> Tensor:
-        """Return the embedding of `<boi>` (`which` is 0) or `<eoi>` (1) for each image: [I, 1, E]."""
-        embedded: Tensor = self.markers(codes_IN.new_full((len(codes_IN), 1), which))
-        return embedded
-
-    def _labels(self, labels: Sequence[tuple[int, int]]) -> Tensor:
-        """Embed each pair of (scale, number of scales of its image) as one vector: [L, E]."""
-        weight = self.scale.weight
-        scales_L = torch.tensor([scale - 1 for scale, _ in labels], dtype=torch.int64)
-        counts = [sinusoid(count, self.scale.embedding_dim) / self.count_divisor for _, count in labels]
-        counts_LE = torch.stack(counts) if counts else torch.empty(0, self.scale.embedding_dim)
-        scales_L = copy_to_device(scales_L, weight.device)
-        counts_LE = copy_to_device(counts_LE.to(weight.dtype), weight.device)
-        embedded: Tensor = self.scale(scales_L) + self.scale_count(counts_LE)
-        return embedded
-
-    def _filters(self) -> Tensor | None:
-        """Return the table [K, F] of residual convolutions, or None if the model has none.
-
-        It is read by calling the layer, which gathers sharded weights.
-        """
-        if self.filters is None:
-            return None
-        every_K = torch.arange(self.filters.num_embeddings, device=self.filters.weight.device)
-        filters_KF: Tensor = self.filters(every_K)
-        return filters_KF
+    def _resize_maps(self, tables: CellTables, rows_NBC: Tensor) -> Tensor:
+        """Return the cells [J * Y * X, A] of all resized maps. The rows of a batch count as more channels."""
+        maps_MHWA = embedding(tables.maps_SKHW.flatten(0, 1), rows_NBC.flatten(1), padding_idx=0)
+        if len(tables.enlarge_MHH):
+            added_MHWA = _resize(maps_MHWA, tables.enlarge_MHH, tables.enlarge_MWW)
+            if self.filters is not None:
+                added_BMCHW = added_MHWA.unflatten(3, rows_NBC.shape[1:]).permute(3, 0, 4, 1, 2)
+                added_BMCHW = convolve_maps(added_BMCHW, self.filters(tables.filter_M))
+                added_MHWA = added_BMCHW.permute(1, 3, 4, 0, 2).flatten(3)
+            stacks, depth = tables.maps_SKHW.shape[:2]
+            # On a CPU, this product is several times as fast as `cumsum` along an outer axis.
+            earlier_SKK = added_MHWA.new_ones(depth, depth).tril_().expand(stacks, -1, -1)
+            sums_MHWA = earlier_SKK.bmm(added_MHWA.reshape(stacks, depth, -1)).view(maps_MHWA.shape)
+            maps_MHWA = sums_MHWA if self.accumulated else torch.cat([maps_MHWA, sums_MHWA])
+        chosen_JHWA = embedding(tables.chosen_J, maps_MHWA.flatten(1)).unflatten(1, maps_MHWA.shape[1:])
+        return _resize(chosen_JHWA, tables.resize_JYH, tables.resize_JXW).flatten(0, 2)
 
 
-def _sum(
-    rows_INC: Tensor, filters_KF: Tensor | None, schedule: ScaleSchedule, last: int | None = None
-) -> Tensor:
-    """Sum the code embeddings of all scales, or of scales 1 to `last`, on the last grid: [I, C, H, W]."""
-    return torch.stack(_contributions(rows_INC, filters_KF, schedule, last or len(schedule.grids))).sum(0)
+def tabulate_labels(labels: Sequence[tuple[int, int]], width: int) -> tuple[Tensor, Tensor]:
+    """Convert pairs of (scale, number of scales of its image) to the arguments of `embed_labels`, on the CPU.
 
-
-def _contributions(
-    rows_INC: Tensor, filters_KF: Tensor | None, schedule: ScaleSchedule, last: int
-) -> list[Tensor]:
-    """Return the upsampled and convolved features [I, C, H, W] of each of the scales 1 to `last`."""
-    grids = schedule.grids
-    rows = [_resample(_on_grid(rows_INC, schedule, s), grids[-1]) for s in range(1, last + 1)]
-    return [convolve(one, filters_KF, s, len(grids)) for s, one in enumerate(rows)]
-
-
-def _apply_in_one_call(layer: Callable[[Tensor], Tensor], pieces: Sequence[Tensor]) -> tuple[Tensor, ...]:
-    """Apply a layer to several tensors in one call, by concatenating them and splitting the result."""
-    return torch.split(layer(torch.cat(list(pieces))), [len(piece) for piece in pieces])
-
-
-def _lay_out(
-    images: Sequence[ImageGroup],
-    counts: Sequence[int],
-    shown: Sequence[Tensor],
-    labels_LE: Tensor,
-    markers_2E: Tensor,
-) -> list[Tensor]:
-    """Assemble the input embeddings of each image group in sequence order: `<boi>`, the blocks, `<eoi>`."""
-    block, label = iter(shown), iter(labels_LE)
-    inputs = []
-    for group, count in zip(images, counts, strict=True):
-        each = (len(group.inputs_IN), -1, markers_2E.shape[1])
-        boi = (markers_2E[:1] + next(label)).expand(each[0], 1, -1)
-        blocks = [next(block).reshape(each) + next(label) for _ in range(count)]
-        eoi = markers_2E[1:].expand(each[0], 1, -1)
-        inputs.append(torch.cat([boi, *blocks, eoi], dim=1).flatten(0, 1))
-    return inputs
-
-
-def _list_scales(group: ImageGroup) -> range:
-    """Return the numbers of the scales that have a block of inputs in a group's images."""
-    last = group.scales or len(group.schedule.grids)
-    return range({"shifted": 2, "native": 1, "final": last}[group.mode], last + 1)
-
-
-def _index_positions(images: Sequence[ImageGroup]) -> Indices:
-    """Return two indices for each position of the images, [2, P]: one into the inputs, one into the labels.
-
-    The inputs are `<boi>`, `<eoi>` and then all cells. The labels are a row of zeros for `<eoi>`, and then
-    each group's labels of `<boi>` and of its blocks.
+    The number of scales becomes a sinusoidal embedding [L, E], with frequencies from 1 to 1/10,000.
     """
-    found, cell, label = [np.zeros((2, 0), np.int64)], 2, 1
-    for group in images:
-        count, lengths = len(group.inputs_IN), [group.schedule.lengths[s - 1] for s in _list_scales(group)]
-        indices_2IM = np.zeros((2, count, sum(lengths) + 2), np.int64)
-        indices_2IM[0, :, 1:-1] = cell + np.arange(count * sum(lengths)).reshape(count, sum(lengths))
-        indices_2IM[0, :, -1] = 1
-        indices_2IM[1, :, :-1] = label + np.repeat(np.arange(len(lengths) + 1), [1, *lengths])
-        found.append(indices_2IM.reshape(2, -1))
+    scales_L, counts_L = np.array(labels, np.int32).reshape(-1, 2).T
+    distinct, inverse_L = np.unique(counts_L, return_inverse=True)
+    angles = distinct[:, None] * 10_000.0 ** -(np.arange((width + 1) // 2) * 2 / width)
+    waves = np.concatenate([np.sin(angles), np.cos(angles)], axis=1, dtype=np.float32)[:, :width]
+    return torch.from_numpy(scales_L - 1), torch.from_numpy(waves[inverse_L])
+
+
+def _resize(maps_JHWA: Tensor, rows_JYH: Tensor, columns_JXW: Tensor) -> Tensor:
+    """Resize each map with its own pair of matrices: [J, Y, X, A]."""
+    maps_JYWA = rows_JYH.bmm(maps_JHWA.flatten(2)).unflatten(2, maps_JHWA.shape[2:])
+    maps_JXYA = columns_JXW.bmm(maps_JYWA.transpose(1, 2).flatten(2)).unflatten(2, (-1, maps_JHWA.shape[3]))
+    resized_JYXA: Tensor = maps_JXYA.transpose(1, 2)
+    return resized_JYXA
+
+
+def _gather(rows: Tensor, numbers: Tensor) -> Tensor:
+    """Look up rows of a matrix by their numbers, which start at 1. The number 0 gives zeros."""
+    return embedding(numbers, pad(rows, (0, 0, 1, 0)), padding_idx=0)
+
+
+def _describe_layout(group: ImageGroup) -> ImageLayout:
+    last = group.scales or len(group.schedule.grids)
+    scales = range({"shifted": 2, "native": 1, "final": last}[group.mode], last + 1)
+    return ImageLayout(group.schedule, group.mode, scales, group.source[0] if group.source else None)
+
+
+def _index_positions(groups: Sequence[tuple[ImageLayout, int]]) -> Tensor:
+    """Return two indices for each position of the images, [2, T]: one into the inputs, one into the labels.
+
+    The inputs are `<boi>`, `<eoi>` and then all cells. The labels are none for `<eoi>`, and then each group's
+    labels of `<boi>` and of its blocks.
+    """
+    found, cell, label = [np.zeros((2, 0), np.int32)], 2, 1
+    for layout, count in groups:
+        lengths = layout.schedule.lengths[layout.scales.start - 1 : layout.scales.stop - 1]
+        indices = np.zeros((2, count, sum(lengths) + 2), np.int32)
+        indices[0, :, 1:-1] = cell + np.arange(count * sum(lengths)).reshape(count, sum(lengths))
+        indices[0, :, -1] = 1
+        indices[1, :, :-1] = label + np.repeat(np.arange(len(lengths) + 1), [1, *lengths])
+        found.append(indices.reshape(2, -1))
         cell, label = cell + count * sum(lengths), label + len(lengths) + 1
-    return np.concatenate(found, axis=1)
-
-
-def _on_grid(rows_INC: Tensor, schedule: ScaleSchedule, scale: int) -> Tensor:
-    """Select the code embeddings of one scale, and reshape them to its own grid: [I, C, H, W]."""
-    start, grid = schedule.starts[scale - 1], schedule.grids[scale - 1]
-    rows_IMC = rows_INC[:, start : start + grid[0] * grid[1]]
-    return rows_IMC.transpose(1, 2).reshape(len(rows_INC), -1, *grid)
-
-
-def _cells(features_ICHW: Tensor) -> Tensor:
-    """Flatten a feature map into its cells, row by row: [I, H * W, C]."""
-    return features_ICHW.flatten(2).transpose(1, 2)
-
-
-def sinusoid(value: float, width: int) -> Tensor:
-    """Return the sinusoidal embedding [width] of a number, with frequencies from 1 to 1/10,000."""
-    frequencies = 10_000.0 ** -(torch.arange((width + 1) // 2) * 2 / width)
-    return torch.cat([(value * frequencies).sin(), (value * frequencies).cos()])[:width]
-
-
-def _resample(features_ICHW: Tensor, grid: tuple[int, int]) -> Tensor:
-    """Resize a feature map to a grid bicubically in fp32, as the tokenizer does."""
-    return interpolate(features_ICHW.float(), grid, mode="bicubic", align_corners=False)
+    return torch.from_numpy(np.concatenate(found, axis=1))

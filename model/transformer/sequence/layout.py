@@ -21,7 +21,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass, replace
-from functools import cached_property, lru_cache, partial
+from functools import cached_property, lru_cache
 from itertools import pairwise
 from typing import Any, NamedTuple
 
@@ -30,7 +30,7 @@ import numpy.typing as npt
 import torch
 from torch import Tensor
 
-from nextscale.model.portable_ops import copy_to_device
+from nextscale.model.portable_ops import copy_together
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.transformer.config import ContextMode, TransformerConfig
 from nextscale.model.transformer.sequence.passes import assign_passes
@@ -105,10 +105,6 @@ class ImageGroup:
     A model with the extra input `source` reads them, for example as the original image of an edit.
     """
 
-    def to(self, device: torch.device | str) -> ImageGroup:
-        """Return a copy of the group with its tensors on another device."""
-        return self.map_tensors(partial(copy_to_device, device=device))
-
     def map_tensors(self, change: Callable[[Tensor], Tensor]) -> ImageGroup:
         """Return a copy of the group in which `change` has been applied to each tensor."""
         source = self.source and (self.source[0], change(self.source[1]))
@@ -160,8 +156,16 @@ class PackedBatch:
 
     def to(self, device: torch.device | str) -> PackedBatch:
         """Return a copy of the batch with its tensors on another device. The CPU does not wait for a GPU."""
+        device, tensors = torch.device(device), list[Tensor]()
+
+        def collect(tensor: Tensor) -> Tensor:
+            tensors.append(tensor)
+            return tensor
+
         # `nonzero` on a GPU would make the CPU wait for its result, so the supervised positions are copied.
-        return self._map_tensors(partial(copy_to_device, device=device), torch.device(device).type == "cuda")
+        self._map_tensors(collect, with_supervised := device.type == "cuda")
+        copies = iter(copy_together(tensors, device))
+        return self._map_tensors(lambda _: next(copies), with_supervised)
 
     def pin_memory(self) -> PackedBatch:
         """Return a copy of the batch in pinned memory, which a GPU can read while the CPU goes on."""

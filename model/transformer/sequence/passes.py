@@ -16,8 +16,7 @@ holds the code that it predicts.
 The order of the passes follows Progressive Checkerboards (arXiv 2602.03811). HMAR (arXiv 2506.04421) removes
 the same independence by masked prediction.
 
-Shapes: I images, C width of a code's row, H x W cells of a grid, M = H * W, P cells of a pass,
-K cells of a window, F features of a cell.
+Shapes: H x W cells of a grid, M = H * W, K cells of a window, F features of a cell.
 """
 
 from __future__ import annotations
@@ -27,11 +26,8 @@ from functools import lru_cache
 
 import numpy as np
 import numpy.typing as npt
-import torch
-from torch import Tensor, nn
-from torch.nn.functional import pad, unfold
+from torch import nn
 
-from nextscale.model.portable_ops import copy_to_device
 from nextscale.model.scales import Grid
 from nextscale.model.transformer.config import TransformerConfig
 
@@ -78,7 +74,8 @@ def list_pass_cells(grid: Grid, most_passes: int) -> tuple[Indices, ...]:
 class PassInputs(nn.Sequential):
     """An MLP that adds the nearby, already sampled codes of the same scale to an image token's input.
 
-    It is used if a scale is sampled in several passes. It maps zeros to zeros.
+    It is used if a scale is sampled in several passes. It reads a window of the coarser scales' features, a
+    window of the codes of earlier passes, and the result of `describe_passes`. It maps zeros to zeros.
     """
 
     def __init__(self, config: TransformerConfig) -> None:
@@ -87,7 +84,6 @@ class PassInputs(nn.Sequential):
         super().__init__(
             nn.Linear(width, hidden, bias=False), nn.GELU(), nn.Linear(hidden, hidden, bias=False)
         )
-        self.width, self.most_passes = width, config.passes
 
     def reset_parameters(self, is_trained: bool) -> None:
         """Initialise the network. For a transformer that `is_trained`, it adds nothing at first."""
@@ -97,54 +93,17 @@ class PassInputs(nn.Sequential):
         if is_trained:
             nn.init.zeros_(last.weight)
 
-    def features(self, coarse_ICHW: Tensor, own_ICHW: Tensor, cells: Indices | None = None) -> Tensor:
-        """Return each cell's network input [I, M, F]: nearby coarse features and already sampled codes.
 
-        The input also says which neighbours are in earlier sampling passes, and which pass the cell is in.
+def describe_passes(grid: Grid, most_passes: int) -> npt.NDArray[np.float32]:
+    """Return the inputs [M, F] of `PassInputs` that depend only on the grid, and not on any codes.
 
-        Args:
-            coarse_ICHW: the features that the coarser scales give each cell.
-            own_ICHW: the code embeddings of this scale. A cell sees only those of earlier passes.
-            cells: the cells of one pass. If they are given, the result is [I, P, F].
-        """
-        images, codes, height, width = own_ICHW.shape
-        arrays = describe_passes((height, width), self.most_passes)
-        if cells is not None:
-            arrays = arrays[0][:, cells], arrays[1][cells]
-        is_earlier_KM, pass_MF = (copy_to_device(torch.from_numpy(one), own_ICHW.device) for one in arrays)
-        windows_ICKM = torch.unflatten(_extract_windows(own_ICHW.float(), _WINDOW, cells), 1, (codes, -1))
-        coarse_IFM = _extract_windows(coarse_ICHW.float(), _COARSE_WINDOW, cells)
-        earlier_IFM = (windows_ICKM * is_earlier_KM).flatten(1, 2)
-        return torch.cat([coarse_IFM.mT, earlier_IFM.mT, pass_MF.expand(images, -1, -1)], dim=2)
-
-
-def _extract_windows(features_ICHW: Tensor, side: int, cells: Indices | None) -> Tensor:
-    """Return the zero-padded square window around each of `cells`, or around every cell: [I, C * K, P]."""
-    if cells is None:
-        return unfold(features_ICHW, side, padding=side // 2)
-    padded_ICHW = pad(features_ICHW, [side // 2] * 4)
-    rows_P, columns_P = np.divmod(cells, features_ICHW.shape[3])
-    down_K1, right_K1 = np.divmod(np.arange(side**2)[:, None], side)
-    indices_KP = torch.from_numpy((rows_P + down_K1) * padded_ICHW.shape[3] + columns_P + right_K1)
-    return padded_ICHW.flatten(2)[:, :, copy_to_device(indices_KP, padded_ICHW.device)].flatten(1, 2)
-
-
-@lru_cache(maxsize=256)
-def describe_passes(grid: Grid, most_passes: int) -> tuple[npt.NDArray[np.float32], npt.NDArray[np.float32]]:
-    """Return, for each cell of a grid, which neighbours are sampled before it, and its own sampling pass.
-
-    These inputs of `PassInputs` depend only on the grid, and not on any codes.
-
-    Returns:
-        Two arrays. The first, [K, M], is 1 for each cell of a window that is in an earlier pass, and
-        otherwise 0. The second, [M, F], has the same values followed by the one-hot number of the cell's own
-        pass.
+    A cell's first K values are 1 for each cell of its window that is in an earlier pass, and otherwise 0. The
+    one-hot number of the cell's own pass follows.
     """
     passes_M = assign_passes(grid, most_passes)
     padded_HW = np.pad(passes_M.reshape(grid), _WINDOW // 2, constant_values=_BAYER.size)
     windows_MK = np.lib.stride_tricks.sliding_window_view(padded_HW, (_WINDOW, _WINDOW)).reshape(
         -1, _WINDOW**2
     )
-    is_earlier_MK = (windows_MK < passes_M[:, None]).astype(np.float32)
     own_MF = np.eye(_BAYER.size, dtype=np.float32)[passes_M]
-    return is_earlier_MK.T.copy(), np.concatenate([is_earlier_MK, own_MF], axis=1)
+    return np.concatenate([windows_MK < passes_M[:, None], own_MF], axis=1)

@@ -58,12 +58,20 @@ def frequency_axes(config: TransformerConfig, device: torch.device | None = None
     return (numbers_F >= scale).long() + (numbers_F >= scale + row)
 
 
-def rotations(positions_T3: Tensor, config: TransformerConfig) -> tuple[Tensor, Tensor]:
-    """Return the RoPE cosines and sines of 3D positions, as two fp32 tensors [..., T, 2F]."""
-    frequencies_F = _frequencies(config, positions_T3.device)
-    axes_F = frequency_axes(config, positions_T3.device)
-    angles_TF = positions_T3.float()[..., axes_F] * frequencies_F
-    angles = torch.cat([angles_TF, angles_TF], dim=-1)
+def rope_frequencies(config: TransformerConfig, device: torch.device) -> tuple[Tensor, Tensor]:
+    """Return the axis and the frequency of each of a head's 2F channels."""
+    return frequency_axes(config, device).repeat(2), _frequencies(config, device).repeat(2)
+
+
+def rotations(
+    positions_T3: Tensor, config: TransformerConfig, frequencies: tuple[Tensor, Tensor] | None = None
+) -> tuple[Tensor, Tensor]:
+    """Return the RoPE cosines and sines of 3D positions, as two fp32 tensors [..., T, 2F].
+
+    `frequencies` is the result of `rope_frequencies`, if the caller has kept it.
+    """
+    axes, radians = frequencies or rope_frequencies(config, positions_T3.device)
+    angles = positions_T3.index_select(-1, axes) * radians
     return angles.cos(), angles.sin()
 
 

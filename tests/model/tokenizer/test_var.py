@@ -88,12 +88,6 @@ def test_a_transformer_reads_the_sums_of_the_tokenizer(tokenizer, mode):
     assert not torch.allclose(in_training(), wanted, atol=0.01)
     visual.set_filters(tokenizer.quantizer.filters_LF)
     torch.testing.assert_close(in_training(), wanted)
-    if mode == "shifted":  # generation knows only the coarser scales
-        for scale, start in enumerate(TEN.starts[1:], start=2):
-            visual.block(codes[:, :start], TEN, scale)
-    else:
-        list(visual.context(codes, TEN, mode))
-    torch.testing.assert_close(torch.cat(read), wanted)
 
 
 def test_a_pack_without_images_gives_the_convolutions_a_gradient():

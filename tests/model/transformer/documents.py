@@ -11,6 +11,9 @@ from hypothesis import strategies as st
 
 from nextscale.model.scales import ScaleSchedule, square
 from nextscale.model.transformer.config import ContextMode, TransformerConfig
+from nextscale.model.transformer.generation.generate import generate
+from nextscale.model.transformer.generation.sampling import SamplingOptions
+from nextscale.model.transformer.generation.writer import Request
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.sequence.layout import ImagePart, Part, TextPart
 
@@ -55,6 +58,27 @@ def text(count: int, seed: int = 0, loss: bool = True) -> TextPart:
 def image(schedule: ScaleSchedule = SMALL, seed: int = 0, loss: bool = True) -> ImagePart:
     inputs, targets = np.random.default_rng(seed).integers(0, CODES, (2, schedule.tokens))
     return ImagePart(schedule, inputs, targets, loss)
+
+
+def score_through_cache(model, contexts, schedule, codes_BN):
+    """Return the log-probabilities [B, N] that generation gives these codes after each context, unguided."""
+    requests = [
+        Request(
+            seed=0,
+            context=context,
+            schedule=schedule,
+            prefix=codes.tolist(),
+            scored_scales=len(schedule.grids),
+        )
+        for context, codes in zip(contexts, codes_BN, strict=True)
+    ]
+    written = generate(model, requests, SamplingOptions(guidance=1))
+    return torch.from_numpy(np.stack([part.log_probabilities for (part,) in written]))
+
+
+def score(logits_NV, codes_N):
+    """Return the log-probability of each code under its logits."""
+    return logits_NV.log_softmax(-1).gather(-1, torch.as_tensor(codes_N)[:, None])[:, 0]
 
 
 def parts() -> st.SearchStrategy[Part]:

@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 import torch
-from documents import CODES, CONFIG, SMALL, WIDE, image, make_model, text
+from documents import CODES, CONFIG, SMALL, WIDE, image, make_model, score_through_cache, text
 from torch import Tensor, nn
 from torch._dynamo.exc import FailOnRecompileLimitHit
 from torch._dynamo.utils import counters
@@ -14,7 +14,6 @@ from torch._dynamo.utils import counters
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.transformer.generation.generate import generate
 from nextscale.model.transformer.generation.sampling import SamplingOptions
-from nextscale.model.transformer.generation.session import Session
 from nextscale.model.transformer.generation.writer import Request
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.network.decoder import DecoderLayer
@@ -46,18 +45,9 @@ def model() -> NextScaleTransformer:
 
 @torch.inference_mode()
 def logits(model: NextScaleTransformer, schedule: ScaleSchedule) -> Tensor:
-    """Of all scales of three images in one batch, after contexts of several lengths, and of text after."""
-    rows = range(len(CONTEXTS))
-    codes = torch.randint(CODES, (len(rows), schedule.tokens), generator=torch.Generator().manual_seed(1))
-    session = Session(model, len(rows), 200)
-    session.read(rows, CONTEXTS)
-    found = [
-        session.scale_logits(rows, codes[:, :start], schedule, scale)
-        for scale, start in enumerate(schedule.starts, start=1)
-    ]
-    session.end_image(rows, schedule)
-    found.append(model.text_logits(session.append_text([1], [5])))
-    return torch.cat([logits.flatten() for logits in found])
+    """The log-probabilities of the codes of three images in one batch, after contexts of several lengths."""
+    codes = torch.randint(CODES, (len(CONTEXTS), schedule.tokens), generator=torch.Generator().manual_seed(1))
+    return score_through_cache(model, CONTEXTS, schedule, codes)
 
 
 @pytest.mark.parametrize("schedule", [SMALL, WIDE], ids=lambda s: s.name)

@@ -10,7 +10,7 @@ from typing import Any
 
 import pytest
 import torch
-from documents import CONFIG, SMALL, WIDE, image, make_model, text
+from documents import CONFIG, SMALL, WIDE, image, make_model, score, score_through_cache, text
 from tests.model.pretend_cuda import pretend_cuda
 from torch import Tensor
 from torch._dynamo.utils import counters
@@ -18,7 +18,6 @@ from torch.nn.functional import silu
 from torch.utils.flop_counter import FlopCounterMode
 
 from nextscale.model.flops import position_flops
-from nextscale.model.transformer.generation.session import Session
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.network.adapter import adapted, adapter_parameters
 from nextscale.model.transformer.network.experts import BALANCE_WEIGHT, balance, load_figures
@@ -258,18 +257,14 @@ def test_a_saved_model_has_its_experts_and_a_dense_one_does_not_mention_them(tmp
 
 
 def cached(model: NextScaleTransformer) -> Tensor:
-    """The logits of all scales of the first document, beside another row, with the cache."""
-    codes_BN = torch.from_numpy(image(WIDE).inputs).expand(2, -1)
-    with torch.no_grad():
-        session = Session(model, 2, 64)
-        session.read([0, 1], [[text(6)], [text(3, 1)]])
-        scales = enumerate(WIDE.starts, 1)
-        return torch.cat([session.scale_logits([0, 1], codes_BN[:, :n], WIDE, s)[0] for s, n in scales])
+    """The log-probabilities of the first document's codes, beside another row, with the cache."""
+    return score_through_cache(model, [[text(6)], [text(3, 1)]], WIDE, [image(WIDE).inputs] * 2)[0]
 
 
 def test_the_cache_gives_the_logits_of_a_whole_pass() -> None:
     model = make_experts()
-    torch.testing.assert_close(cached(model), model.code_logits(model.hidden(PACK)[PACK.scale_T > 0]))
+    logits_NV = model.code_logits(model.hidden(PACK)[PACK.scale_T > 0])
+    torch.testing.assert_close(cached(model), score(logits_NV, image(WIDE).inputs))
 
 
 def test_an_adapter_is_in_attention_alone() -> None:

@@ -7,7 +7,19 @@ from typing import Any
 import numpy as np
 import pytest
 import torch
-from documents import CODES, CONFIG, SINGLE, SMALL, TEXTS, WIDE, image, make_model, text
+from documents import (
+    CODES,
+    CONFIG,
+    SINGLE,
+    SMALL,
+    TEXTS,
+    WIDE,
+    image,
+    make_model,
+    score,
+    score_through_cache,
+    text,
+)
 from torch import Tensor
 
 from nextscale.model.scales import ScaleSchedule
@@ -17,7 +29,6 @@ from nextscale.model.transformer.generation.generate import (
     generate_indices,
 )
 from nextscale.model.transformer.generation.sampling import SamplingOptions, TextSampling
-from nextscale.model.transformer.generation.session import Session
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.sequence.layout import ImagePart, Part, TextPart, pack
 
@@ -75,16 +86,12 @@ def test_cached_logits_are_those_of_the_full_pass(schedule: ScaleSchedule, chang
     model = make_model(**changes)
     contexts: list[list[Part]] = [[TextPart(PROMPTS[0])], [TextPart(PROMPTS[1])], [*EDIT], [*TWO_IMAGES], []]
     codes = torch.randint(CODES, (5, schedule.tokens), generator=torch.Generator().manual_seed(1))
-    session = Session(model, 5, 100)
-    session.read(range(4), contexts[:4])
-    found = [
-        session.scale_logits(range(5), codes[:, :start], schedule, scale)
-        for scale, start in enumerate(schedule.starts, start=1)
-    ]
-    cached = torch.cat(found, dim=1)
+    cached = score_through_cache(model, contexts, schedule, codes)
     for row, context in enumerate(contexts):
         part = ImagePart(schedule, codes[row].numpy(), codes[row].numpy())
-        torch.testing.assert_close(cached[row], expected_logits(model, context, part), atol=1e-5, rtol=1e-5)
+        torch.testing.assert_close(
+            cached[row], score(expected_logits(model, context, part), codes[row]), atol=2e-5, rtol=1e-5
+        )
 
 
 @torch.no_grad()
@@ -94,13 +101,8 @@ def test_half_precision_stays_in_a_band() -> None:
     codes = torch.randint(CODES, (1, WIDE.tokens), generator=torch.Generator().manual_seed(1))
     part = ImagePart(WIDE, codes[0].numpy(), codes[0].numpy())
     exact = expected_logits(model, [*EDIT], part)
-    session = Session(model.bfloat16(), 1, 100)
-    session.read([0], [EDIT])
-    found = [
-        session.scale_logits([0], codes[:, :start], WIDE, scale)
-        for scale, start in enumerate(WIDE.starts, start=1)
-    ]
-    error = (torch.cat(found, dim=1)[0].float() - exact).abs().max() / exact.std()
+    found = score_through_cache(model.bfloat16(), [EDIT], WIDE, codes)[0]
+    error = (found - score(exact, codes[0])).abs().max() / exact.std()
     assert 1e-4 < error < 0.1
 
 
@@ -223,6 +225,15 @@ def test_later_images_are_guided_by_the_images_before_them() -> None:
     )
     mixed = nothing + 1.5 * (images - nothing) + 3.0 * (everything - images)
     assert mixed.argmax(-1).tolist() == made[1].targets.tolist()
+
+
+def test_the_first_image_of_a_story_may_need_a_branch_that_the_later_ones_do_not():
+    request = Request(seed=0, context=(text(3),), schedule=SMALL, images=2, until_end=True, max_text=2)
+    story, alone = (
+        generate(make_model(), [one], SamplingOptions(guidance=3.0, image_guidance=1.0))[0]
+        for one in (request, replace(request, images=1, until_end=False))
+    )
+    assert described(story[:1]) == described(alone)
 
 
 def test_a_thought_comes_before_the_picture_and_is_read() -> None:

@@ -8,13 +8,12 @@ from pathlib import Path
 
 import pytest
 import torch
-from documents import CODES, TEXTS, make_model, text
+from documents import CODES, TEXTS, make_model, score, score_through_cache, text
 from torch import Tensor
 
 from nextscale.model.scales import table14
 from nextscale.model.transformer.generation.generate import generate
 from nextscale.model.transformer.generation.sampling import SamplingOptions
-from nextscale.model.transformer.generation.session import Session
 from nextscale.model.transformer.generation.writer import Request
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.sequence.layout import ImagePart, TextPart, pack
@@ -73,15 +72,10 @@ def test_cached_logits_are_those_of_the_full_pass(model: NextScaleTransformer, l
     """
     schedule = table14(LEVELS[level])[row]
     codes = torch.randint(CODES, (1, schedule.tokens), generator=torch.Generator().manual_seed(row))
-    session = Session(model, 1, schedule.tokens + 3)
-    session.read([0], [[text(3)]])
-    found = [
-        session.scale_logits([0], codes[:, :start], schedule, scale)[0]
-        for scale, start in enumerate(schedule.starts, start=1)
-    ]
-    part = ImagePart(schedule, codes[0].numpy(), codes[0].numpy())
-    torch.testing.assert_close(torch.cat(found), full_pass(model, text(3), part), atol=1e-5, rtol=1e-5)
-    others = full_pass(model, text(3, seed=1), part).split(schedule.lengths)
+    cached = score_through_cache(model, [[text(3)]], schedule, codes)[0]
+    part, found = ImagePart(schedule, codes[0].numpy(), codes[0].numpy()), cached.split(schedule.lengths)
+    torch.testing.assert_close(cached, score(full_pass(model, text(3), part), codes[0]), atol=2e-5, rtol=1e-5)
+    others = score(full_pass(model, text(3, seed=1), part), codes[0]).split(schedule.lengths)
     assert min(float((a - b).abs().max()) for a, b in zip(found, others, strict=True)) > 1e-3
 
 

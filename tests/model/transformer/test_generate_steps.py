@@ -3,21 +3,20 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
 
 import numpy as np
 import pytest
 import torch
-from documents import CONFIG, SMALL, WIDE, image, make_model, text
-from tests.model.pretend_cuda import pretend_cuda
+from documents import CONFIG, SINGLE, SMALL, WIDE, image, make_model, text
+from tests.model.pretend_gpu import pretend_gpu
 from torch import Tensor
-from torch.utils._python_dispatch import TorchDispatchMode
-from torch.utils._pytree import tree_leaves
 
 from nextscale.model.memory import MemoryCounter
 from nextscale.model.scales import square
-from nextscale.model.transformer.generation import chunks, guided_sampling, kv_cache
+from nextscale.model.transformer.generation import chunks, kv_cache, replay
 from nextscale.model.transformer.generation.generate import generate, generate_indices
-from nextscale.model.transformer.generation.sampling import SamplingOptions
+from nextscale.model.transformer.generation.sampling import SamplingOptions, TextSampling
 from nextscale.model.transformer.generation.scoring import code_log_probabilities
 from nextscale.model.transformer.generation.writer import Request
 from nextscale.model.transformer.model import NextScaleTransformer
@@ -25,6 +24,8 @@ from nextscale.model.transformer.model import NextScaleTransformer
 LONG = (image(SMALL, 3, loss=False), text(60, 1, loss=False))
 CONTEXTS = [LONG, (text(5, loss=False),), LONG]
 SAMPLING = SamplingOptions(guidance=3.0, image_guidance=1.5, temperature=0.9)
+GREEDY = TextSampling(top_k=1)
+EXTRAS = ("position", "neighbours", "source", "prompt")
 
 
 def scored(model, sampling=SAMPLING, schedule=WIDE):
@@ -42,15 +43,13 @@ def in_smallest_chunks(monkeypatch):
     monkeypatch.setitem(chunks.LOGITS_AT_ONCE, "cpu", 1)
 
 
-@pytest.mark.parametrize("guides_first", [False, True])
 @pytest.mark.parametrize(
     "sampling", [SAMPLING, SamplingOptions(guidance=1.0, final_guidance=3.0)], ids=["edit", "rising from 1"]
 )
-def test_chunks_sample_the_distribution_of_one_full_pass(guides_first, sampling, monkeypatch):
+def test_chunks_sample_the_distribution_of_one_full_pass(sampling, monkeypatch):
     model = make_model(input_features="accumulated", residual_convolutions=2)
     whole, _ = scored(model, sampling)
     in_smallest_chunks(monkeypatch)
-    monkeypatch.setattr(guided_sampling, "_SMALL_CODEBOOK", 0 if guides_first else 1024)
     codes, found = scored(model, sampling)
     with torch.no_grad():
         all_BNV = code_log_probabilities(model, CONTEXTS, codes, WIDE, sampling).numpy()
@@ -78,62 +77,82 @@ def test_the_samples_of_a_long_context_read_it_once():
     assert positions[0] == positions[len(positions) // 2] > 60
 
 
-class Launches(TorchDispatchMode):
-    """What a CUDA graph fixes of each pass through the layers: operations, layouts and other arguments."""
+@pytest.fixture
+def compiled_steps(monkeypatch):
+    """Send every step through `torch.compile` without graph breaks, and list the kinds that it has traced."""
+    traced, compiled, run = [], {}, replay.Workspace.run
 
-    def __init__(self, model):
-        super().__init__()
-        self.passes, self.is_on = [], False
-        model.model.register_forward_pre_hook(self._begin)
-        model.model.register_forward_hook(lambda *_: setattr(self, "is_on", False))
+    def compile_and_run(workspace, model, name, positions, step, *inputs):
+        def backend(graph, _inputs):
+            traced.append(getattr(step, "func", step).__name__)
+            return graph
 
-    def _begin(self, *_):
-        self.passes.append([])
-        self.is_on = True
+        if name not in compiled:
+            compiled[name] = torch.compile(
+                lambda f, *x: f(*x), backend=backend, fullgraph=True, dynamic=False
+            )
+        return run(
+            workspace, model, name, positions, partial(compiled[name], step), *(x.clone() for x in inputs)
+        )
 
-    def __torch_dispatch__(self, operation, _types, args=(), kwargs=None):
-        result = operation(*args, **(kwargs or {}))
-        if self.is_on:
-            leaves = tree_leaves((args, kwargs, result))
-            # The host would have to wait for a value, or to send one.
-            assert operation is not torch.ops.aten._local_scalar_dense.default
-            assert all(one.is_cuda for one in leaves if isinstance(one, Tensor) and one.ndim)
-            fixed = [
-                (x.shape, x.stride(), x.storage_offset()) if isinstance(x, Tensor) else x for x in leaves
-            ]
-            self.passes[-1].append((operation, fixed))
-        return result
-
-
-def steps_on_a_gpu(*prompt_lengths, **request):
-    with pretend_cuda():
-        model = make_model(layers=1).to("cuda")
-        with Launches(model) as launches:
-            contexts = [(text(length, length),) for length in prompt_lengths]
-            generate(model, [Request(seed=0, context=context, **request) for context in contexts])
-    return launches.passes[1:]  # the first reads the prompts
+    with monkeypatch.context() as patch, torch._dynamo.config.patch(recompile_limit=64):
+        patch.setattr(replay.Workspace, "run", compile_and_run)
+        # The compiled attention masks a window, as on a GPU, so the cache must not hold NaNs.
+        patch.setattr(Tensor, "new_empty", Tensor.new_zeros)
+        yield traced
+    torch.compiler.reset()
 
 
 @pytest.mark.integration
-def test_a_step_on_a_gpu_is_the_same_graph_for_any_prompts_and_any_token(monkeypatch):
-    scales = steps_on_a_gpu(3, 8, schedule=SMALL)
-    assert len(scales) == 3
-    assert scales == steps_on_a_gpu(9, 9, schedule=SMALL)
-    first, second = steps_on_a_gpu(3, images=0, text_first=True, max_text=2)
-    assert first == second
+@pytest.mark.parametrize("options", [{}, {"passes": 2, "extra_inputs": EXTRAS}], ids=["paper", "small"])
+def test_each_step_compiles_whole_and_once_for_all_prompts_and_positions(options, request):
+    model, schedule = make_model(layers=1, **options), square([1, 2], cell=4)
+
+    def write(*lengths, samples=1):
+        contexts = [
+            (image(SMALL, length, loss=False), text(length, length, loss=False)) for length in lengths
+        ]
+        requests = [Request(seed=0, context=one, schedule=schedule, scored_scales=2) for one in contexts]
+        images = [part for (part,) in generate(model, requests * samples)]
+        (words,) = generate(model, [replace(requests[0], images=0, text_first=True, max_text=6)], text=GREEDY)
+        return np.concatenate(
+            [*(np.append(one.targets, one.log_probabilities) for one in images), words[0].ids]
+        )
+
+    expected = write(3, 8), write(11, 5)
+    traced = request.getfixturevalue("compiled_steps")
+    np.testing.assert_allclose(write(3, 8), expected[0], atol=1e-4)
+    assert (traced.count("sample_scale"), traced.count("sample_token")) == (2, 1)
+    before = len(traced)
+    np.testing.assert_allclose(write(11, 5), expected[1], atol=1e-4)
+    assert len(traced) == before
+    write(3, 8, samples=2)  # Another batch size has other shapes, which the count notices.
+    assert len(traced) > before
+
+
+def test_a_failing_compiler_gives_the_plain_result_with_one_warning(monkeypatch):
+    def fail(_graph, _inputs):
+        raise OSError("no C compiler")
+
+    model, compile_ = make_model(), torch.compile
+    expected = scored(model)
+    monkeypatch.setattr(torch, "compile", lambda function, **options: compile_(function, backend=fail))
+    replay.compile_generation(model)
+    with pytest.warns(UserWarning, match="without the compiler") as warned:
+        found = scored(model)
+    assert len(warned) == 1
+    np.testing.assert_array_equal(found, expected)
+
+
+def test_a_cache_without_any_slack_gives_the_same_codes_on_a_cpu_and_on_a_gpu(monkeypatch):
+    """The padding of a context then reaches beyond the end of its row."""
+    codes, expected = scored(make_model(layers=1), schedule=SINGLE)
     monkeypatch.setattr(kv_cache, "WINDOW", 1)
-    first, second = steps_on_a_gpu(3, images=0, text_first=True, max_text=2)
-    assert first != second
-
-
-@pytest.mark.integration
-def test_windows_and_exact_slices_on_a_gpu_give_the_codes_of_the_cpu(monkeypatch):
-    codes, expected = scored(make_model(layers=1))
-    monkeypatch.setattr(kv_cache, "WINDOW", 4)  # two scales are smaller, and two larger
-    with pretend_cuda():
-        found = scored(make_model(layers=1).to("cuda"))
-    assert np.array_equal(found[0], codes)
-    assert np.allclose(found[1], expected, atol=1e-4)
+    with pretend_gpu():
+        results = [scored(make_model(layers=1).to(device), schedule=SINGLE) for device in ("cpu", "cuda")]
+    for found in results:
+        assert np.array_equal(found[0], codes)
+        assert np.allclose(found[1], expected, atol=1e-4)
 
 
 def test_an_image_that_stops_early_has_the_first_codes_of_the_whole_one():

@@ -5,7 +5,7 @@ from dataclasses import replace
 import numpy as np
 import pytest
 import torch
-from documents import CODES, CONFIG, SMALL, image, make_model, text
+from documents import CODES, CONFIG, SMALL, image, make_model, score, score_through_cache, text
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -13,12 +13,11 @@ from nextscale.model.scales import ScaleSchedule, square, table14
 from nextscale.model.transformer.generation.generate import Request, generate
 from nextscale.model.transformer.generation.sampling import SamplingOptions
 from nextscale.model.transformer.generation.scoring import code_log_probabilities
-from nextscale.model.transformer.generation.session import Session
 from nextscale.model.transformer.model import NextScaleTransformer
+from nextscale.model.transformer.network import cell_tables
 from nextscale.model.transformer.network.adapter import adapted
 from nextscale.model.transformer.network.attention import FlexPackedAttention, PackedAttention
 from nextscale.model.transformer.network.tiled_attention import TiledAttention, tiles
-from nextscale.model.transformer.sequence import passes as passes_module
 from nextscale.model.transformer.sequence.layout import ImagePart, allowed, pack
 from nextscale.model.transformer.sequence.passes import assign_passes, list_pass_cells
 
@@ -105,11 +104,9 @@ def test_a_leak_through_the_mask_or_through_the_inputs_would_be_found(monkeypatc
         assert find_leaks(
             make_model(passes=8, max_positions=999), SQUARE
         )  # Layouts are cached by configuration.
-    describe = passes_module.describe_passes
-    monkeypatch.setattr(
-        passes_module, "describe_passes", lambda *key: (describe(*key)[0] * 0 + 1, describe(*key)[1])
-    )
-    assert find_leaks(make_model(passes=8), SQUARE)
+    describe = cell_tables.describe_passes
+    monkeypatch.setattr(cell_tables, "describe_passes", lambda *key: describe(*key) * 0 + 1)
+    assert find_leaks(make_model(passes=8, max_positions=998), SQUARE)
 
 
 @pytest.mark.parametrize("schedule", [SQUARE, TALL], ids=lambda one: one.name)
@@ -117,16 +114,10 @@ def test_a_leak_through_the_mask_or_through_the_inputs_would_be_found(monkeypatc
 @torch.no_grad()
 def test_cached_logits_are_those_of_training(schedule, options):
     model, codes_N = make_model(passes=8, **options), image(schedule).inputs
-    session, codes_BN = Session(model, 2, 200), torch.from_numpy(codes_N).expand(2, -1)
-    session.read([0, 1], [PROMPT, EDIT])
-    scales = range(1, len(schedule.grids) + 1)
-    cached_BNV = torch.cat([session.scale_logits([0, 1], codes_BN, schedule, one) for one in scales], dim=1)
-    for cached_NV, context in zip(cached_BNV, (PROMPT, EDIT), strict=True):
-        torch.testing.assert_close(
-            cached_NV, training_logits(model, context, schedule, codes_N), atol=2e-5, rtol=1e-4
-        )
-    with pytest.raises(ValueError, match="depend on its own codes"):
-        session.scale_logits([0], codes_BN[:1, : schedule.starts[-1]], schedule, len(schedule.grids))
+    cached_BN = score_through_cache(model, [PROMPT, EDIT], schedule, [codes_N] * 2)
+    for cached_N, context in zip(cached_BN, (PROMPT, EDIT), strict=True):
+        expected_N = score(training_logits(model, context, schedule, codes_N), codes_N)
+        torch.testing.assert_close(cached_N, expected_N, atol=2e-5, rtol=1e-4)
 
 
 @pytest.mark.parametrize("has_adapter", [False, True])

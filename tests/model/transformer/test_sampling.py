@@ -10,8 +10,8 @@ from hypothesis import strategies as st
 from nextscale.model.transformer.generation.sampling import (
     SamplingOptions,
     TextSampling,
-    draw,
     keep_likeliest,
+    pick,
 )
 
 
@@ -19,8 +19,8 @@ def draws(probabilities: list[float], **options: Any) -> list[float]:
     """How often each id is drawn in 20,000 draws."""
     logits = torch.tensor(probabilities).log().expand(1, 20_000, -1)
     sampling = TextSampling(**options)
-    generators = [torch.Generator().manual_seed(0)]
-    ids = draw(logits, sampling.temperature, sampling.top_k, sampling.top_p, generators)
+    uniforms = torch.rand(1, 20_000, generator=torch.Generator().manual_seed(0))
+    ids = pick(logits, uniforms, sampling.temperature, sampling.top_k, sampling.top_p)
     return (ids.flatten().bincount(minlength=len(probabilities)) / 20_000).tolist()
 
 

@@ -12,7 +12,7 @@ from documents import CODES, SMALL, WIDE, image, make_model, text
 from torch import Tensor
 
 from nextscale.model.scales import ScaleSchedule
-from nextscale.model.transformer.generation import guided_sampling
+from nextscale.model.transformer.generation import steps
 from nextscale.model.transformer.generation.generate import Request, generate
 from nextscale.model.transformer.generation.sampling import SamplingOptions
 from nextscale.model.transformer.generation.scoring import code_log_probabilities
@@ -34,17 +34,17 @@ def drawn(
 ) -> tuple[np.ndarray, Tensor]:
     """Codes [B, N] as `generate` draws them, and the log-probabilities [B, N, V] that it drew them with."""
     seen = []
-    pick = guided_sampling._pick
+    pick = steps.pick
 
     def watch(logits_BLV: Tensor, uniforms_BL: Tensor, temperature: float, *others: Any) -> Tensor:
         seen.append((logits_BLV / temperature).log_softmax(-1))
         return pick(logits_BLV, uniforms_BL, temperature, *others)
 
-    monkeypatch.setattr(guided_sampling, "_pick", watch)
+    monkeypatch.setattr(steps, "pick", watch)
     requests = [Request(seed=n, context=context, schedule=schedule) for n, context in enumerate(CONTEXTS)]
-    written = [part for parts in generate(model, requests, SAMPLING) for part in parts]
+    written = [part for request in requests for part in generate(model, [request], SAMPLING)[0]]
     codes = [part.targets for part in written if isinstance(part, ImagePart)]
-    return np.stack(codes), torch.cat(seen, dim=1)
+    return np.stack(codes), torch.cat(seen, dim=1).view(len(CONTEXTS), schedule.tokens, -1)
 
 
 @pytest.mark.parametrize("scales", [1, 2, None])

@@ -1,129 +1,179 @@
+"""The inputs of images, against a reference that uses torch's own resizing for one scale after another."""
+
 from __future__ import annotations
 
-from typing import Literal
+import math
+from dataclasses import replace
 
+import numpy as np
 import pytest
 import torch
-from documents import CODES, MODES, SINGLE, SMALL, WIDE, image, make_model, text
-from torch.nn.functional import interpolate
+from documents import CODES, SINGLE, SMALL, WIDE, image, make_model, text
+from tests.model.pretend_gpu import pretend_gpu
+from torch.nn.functional import gelu, interpolate, pad, unfold
 
-from nextscale.model.scales import ScaleSchedule
-from nextscale.model.transformer.config import ContextMode, TransformerConfig
-from nextscale.model.transformer.sequence.layout import ImageGroup, Part, pack
+from nextscale.model.residual_convolutions import convolve
+from nextscale.model.scales import ScaleSchedule, square
+from nextscale.model.transformer.sequence.layout import ImagePart, pack
+from nextscale.model.transformer.sequence.passes import describe_passes
 
-
-def codes(schedule: ScaleSchedule, seed: int = 0) -> torch.Tensor:
-    return torch.randint(CODES, (2, schedule.tokens), generator=torch.Generator().manual_seed(seed))
-
-
-def group(codes_IN: torch.Tensor, mode: ContextMode = "shifted") -> ImageGroup:
-    """Images whose places in a pack do not matter."""
-    return ImageGroup(SMALL, mode, codes_IN, torch.empty(len(codes_IN), 0))
-
-
-@torch.no_grad()
-def test_a_block_is_fed_the_upsampled_codes_of_the_scale_before() -> None:
-    visual = make_model().visual
-    found = codes(WIDE)
-    # Scale 3 is 2x3; the scale before is 1x2, tokens 1 and 2.
-    rows = visual.codebook(found[:, 1:3]).transpose(1, 2).reshape(2, -1, 1, 2)
-    features = interpolate(rows, (2, 3), mode="bicubic", align_corners=False).flatten(2).transpose(1, 2)
-    labels = visual.block(found, WIDE, 1) - visual.markers.weight[0]
-    labels = labels - visual.scale.weight[0] + visual.scale.weight[2]
-    expected = visual.connect(torch.nn.functional.gelu(visual.widen(features))) + labels
-    assert torch.allclose(visual.block(found, WIDE, 3), expected, atol=1e-5)
+EXTRAS = ("position", "neighbours", "source", "prompt")
+TALL = ScaleSchedule("tall", ((1, 1), (3, 2), (4, 2), (7, 3)), cell=4)
+DOCUMENTS = [
+    [text(3), image(WIDE)],
+    [image(TALL, 1, loss=False), text(2), image(WIDE, 2)],
+    [image(TALL, 3, loss=False), image(WIDE, 4)],
+    [text(2), replace(image(SMALL, 5), scales=2)],
+    [text(1), replace(image(SMALL, 6), scales=1)],
+    [text(4), image(TALL, 7), image(SMALL, 8, loss=False), image(SINGLE, 9, loss=False)],
+    [text(5), image(WIDE, 10)],
+]
 
 
-@torch.no_grad()
-def test_accumulated_features_sum_all_scales_before() -> None:
-    visual = make_model(input_features="accumulated").visual
-    found = codes(SMALL)
-    rows = [visual.codebook(found[:, a:b]).transpose(1, 2) for a, b in ((0, 1), (1, 5))]
-    grids = [r.reshape(2, -1, s, s) for r, s in zip(rows, (1, 2), strict=True)]
-    total = sum(interpolate(g, (3, 3), mode="bicubic") for g in grids)
-    features = torch.as_tensor(total).flatten(2).transpose(1, 2)
-    label = visual.block(found, SMALL, 1) - visual.markers.weight[0]
-    label = label - visual.scale.weight[0] + visual.scale.weight[2]
-    expected = visual.connect(torch.nn.functional.gelu(visual.widen(features))) + label
-    assert torch.allclose(visual.block(found, SMALL, 3), expected, atol=1e-5)
+def list_maps(visual, schedule, codes_IN):
+    """Return each scale's map of code embeddings, and the sum of the maps up to each scale."""
+    rows = visual.codebook(codes_IN).mT.split(schedule.lengths, dim=2)
+    maps = [one.unflatten(2, grid) for one, grid in zip(rows, schedule.grids, strict=True)]
+    filters = visual.filters.weight if visual.filters else None
+    added = [
+        convolve(interpolate(one, schedule.grids[-1], mode="bicubic"), filters, number, len(maps))
+        for number, one in enumerate(maps)
+    ]
+    return maps, torch.stack(added).cumsum(0)
+
+
+def contrast(features):
+    windows = unfold(pad(features, (1, 1, 1, 1), mode="replicate"), 3)
+    return (windows - features.flatten(2).repeat_interleave(9, dim=1)).mT
+
+
+def embed_block(model, group, scale):
+    visual, extra, grid = model.visual, model.visual.extra or {}, group.schedule.grids[scale - 1]
+    maps, sums = list_maps(visual, group.schedule, group.inputs_IN)
+    read = scale - 2 if group.mode == "shifted" else scale - 1
+    own = so_far = interpolate(sums[read], grid, mode="area")
+    if group.mode != "final" and model.config.input_features == "residual":
+        own = interpolate(maps[read], grid, mode="bicubic")
+    inputs = visual.connect(gelu(visual.widen(own.flatten(2).mT)))
+    if extra:
+        centres = torch.cartesian_prod(*((torch.arange(side) + 0.5) / side for side in grid))
+        angles = (math.pi * centres[..., None] * torch.arange(1, 17)).flatten(1)
+        inputs = inputs + extra["position"](torch.cat([angles.sin(), angles.cos()], 1))
+        inputs = inputs + extra["neighbours"](contrast(own))
+    if group.source:
+        source = interpolate(list_maps(visual, *group.source)[1][-1], grid, mode="area")
+        inputs = inputs + extra["source"](torch.cat([(source - so_far).flatten(2).mT, contrast(source)], 2))
+    if visual.passes and group.mode == "shifted":
+        passes = torch.from_numpy(describe_passes(grid, model.config.passes))
+        earlier = unfold(maps[scale - 1], 5, padding=2).mT * passes[:, :25].repeat(1, own.shape[1])
+        parts = [unfold(own, 3, padding=1).mT, earlier, passes.expand(len(own), -1, -1)]
+        inputs = inputs + visual.passes(torch.cat(parts, 2))
+    return inputs
+
+
+def embed_plainly(model, groups):
+    visual, width, found = model.visual, model.config.hidden, []
+    for group in groups:
+        angles = len(group.schedule.grids) * 10_000.0 ** -(torch.arange(0, width, 2) / width)
+        count = visual.scale_count(torch.cat([angles.sin(), angles.cos()]) / visual.count_divisor)
+        last, labels = group.scales or len(group.schedule.grids), visual.scale.weight + count
+        scales = range({"shifted": 2, "native": 1, "final": last}[group.mode], last + 1)
+        blocks = [embed_block(model, group, scale) + labels[scale - 1] for scale in scales]
+        boi, eoi = visual.markers.weight[:, None, None].expand(-1, len(group.inputs_IN), -1, -1)
+        found.append(torch.cat([boi + labels[0], *blocks, eoi], 1).flatten(0, 1))
+    return torch.cat(found)
+
+
+def differentiate(model, inputs):
+    model.zero_grad()
+    inputs.backward(torch.randn(inputs.shape, generator=torch.Generator().manual_seed(0)).to(inputs.device))
+    weights = model.visual.named_parameters()
+    return {"inputs": inputs.detach().cpu()} | {n: w.grad.cpu() for n, w in weights if "prompt" not in n}
+
+
+@pytest.mark.parametrize("context_mode", ["shifted", "native", "final"])
+@pytest.mark.parametrize("input_features", ["residual", "accumulated"])
+@pytest.mark.parametrize(
+    "options",
+    [{}, {"passes": 4}, {"extra_inputs": EXTRAS, "passes": 16, "residual_convolutions": 2}],
+    ids=["plain", "passes", "everything"],
+)
+def test_inputs_and_gradients_are_those_of_the_reference(context_mode, input_features, options):
+    model = make_model(context_mode=context_mode, input_features=input_features, **options)
+    groups = pack(DOCUMENTS, model.config).images
+    expected = differentiate(model, embed_plainly(model, groups))
+    assert all(one.any() for name, one in expected.items() if options.get("passes") != 4 or name == "inputs")
+    torch.testing.assert_close(differentiate(model, model.visual(groups)), expected, atol=1e-4, rtol=1e-4)
+
+
+def test_a_gpu_computes_the_same_without_waiting():
+    model = make_model(extra_inputs=EXTRAS, passes=4, residual_convolutions=2)
+    batch = pack(DOCUMENTS, model.config)
+    expected = differentiate(model, model.embed(batch))
+    model.zero_grad()
+    with pretend_gpu() as gpu:
+        model.to("cuda")
+        gpu.waits.clear()
+        inputs = model.embed(batch.to("cuda"))
+        assert not gpu.waits
+        torch.testing.assert_close(differentiate(model, inputs), expected)
 
 
 @pytest.mark.parametrize(("features", "reaches"), [("residual", False), ("accumulated", True)])
 @torch.no_grad()
-def test_how_far_a_code_reaches(features: Literal["residual", "accumulated"], reaches: bool) -> None:
-    visual = make_model(input_features=features).visual
-    found = codes(SMALL)
-    changed = found.clone()
-    changed[:, 0] = (changed[:, 0] + 1) % CODES
-    assert not torch.equal(visual.block(found, SMALL, 2), visual.block(changed, SMALL, 2))
-    assert torch.equal(visual.block(found, SMALL, 3), visual.block(changed, SMALL, 3)) is not reaches
+def test_a_code_reaches_the_next_block_or_all_later_ones_and_the_finest_codes_reach_none(features, reaches):
+    model, part = make_model(input_features=features), image(SMALL)
+
+    def find_changes(codes):
+        changed = part.inputs.copy()
+        changed[codes] = (changed[codes] + 1) % CODES
+        before, after = (
+            model.embed(pack([[one]], model.config)) for one in (part, replace(part, inputs=changed))
+        )
+        return [bool(block.any()) for block in (before != after)[1:-1].split([4, 9])]
+
+    assert find_changes(0) == [True, reaches]
+    assert find_changes(slice(5, None)) == [False, False]
 
 
 @torch.no_grad()
-def test_the_finest_codes_are_never_inputs() -> None:
-    visual = make_model().visual
-    found = codes(SMALL)
-    changed = found.clone()
-    changed[:, 5:] = (changed[:, 5:] + 1) % CODES
-    assert torch.equal(visual([group(found)]), visual([group(changed)]))
+def test_the_number_of_scales_is_seen_once_trained():
+    model, longer = make_model(), ScaleSchedule("longer", (*SMALL.grids, (4, 4)))
 
+    def embed_boi(schedule):
+        return model.embed(pack([[image(schedule)]], model.config))[0]
 
-@pytest.mark.parametrize("features", ["residual", "accumulated"])
-@torch.no_grad()
-def test_an_image_that_is_read_is_fed_its_own_codes(features: Literal["residual", "accumulated"]) -> None:
-    """`native`: block s shows scale s, or the sum up to it; `final`: the last grid shows the sum of all."""
-    visual = make_model(input_features=features).visual
-    found = codes(SMALL)
-    rows = visual.codebook(found).transpose(1, 2)
-    grids = [rows[..., a:b].reshape(2, -1, s, s) for s, a, b in ((1, 0, 1), (2, 1, 5), (3, 5, 14))]
-    on_last = [interpolate(grid, (3, 3), mode="bicubic") for grid in grids]
-    whole = torch.stack(on_last).sum(0)
-    second = grids[1] if features == "residual" else interpolate(on_last[0] + on_last[1], (2, 2), mode="area")
-
-    def fed(features_ICHW: torch.Tensor, scale: int) -> torch.Tensor:
-        label = visual.block(found, SMALL, 1) - visual.markers.weight[0]
-        label = label - visual.scale.weight[0] + visual.scale.weight[scale - 1]
-        inputs = visual.widen(features_ICHW.flatten(2).transpose(1, 2))
-        return visual.connect(torch.nn.functional.gelu(inputs)) + label
-
-    native, final = (visual([group(found, m)]).unflatten(0, (2, -1)) for m in ("native", "final"))
-    assert torch.allclose(native[:, 2:6], fed(second, 2), atol=1e-5)
-    assert torch.allclose(native[:, :1], visual.block(found, SMALL, 1), atol=1e-5)
-    assert torch.allclose(final[:, 1:-1], fed(whole, 3), atol=1e-5)
-    assert native.shape[1] == 14 + 2
-    assert final.shape[1] == 9 + 2
-
-
-@torch.no_grad()
-def test_the_number_of_scales_is_seen_once_trained() -> None:
-    visual = make_model().visual
-    found = codes(SMALL)
-    longer = ScaleSchedule("longer", (*SMALL.grids, (4, 4)))
-    assert not torch.allclose(visual.block(found, SMALL, 2), visual.block(found, longer, 2))
-    visual.reset_parameters()
-    assert torch.equal(visual.block(found, SMALL, 2), visual.block(found, longer, 2))
+    assert not torch.allclose(embed_boi(SMALL), embed_boi(longer))
+    model.visual.reset_parameters()
+    assert torch.equal(embed_boi(SMALL), embed_boi(longer))
 
 
 @pytest.mark.parametrize(
-    "documents", [[], [[image()]], [[image(), image(WIDE, 1)], [image(SMALL, 2), image(SINGLE)]]]
+    "documents", [[], [[image(SINGLE)]], DOCUMENTS], ids=["text", "no cells", "all kinds"]
 )
-def test_every_layer_is_called_once_whatever_the_images(documents: list[list[Part]]) -> None:
-    """Also for text alone; and each of its weights gets a gradient. Processes that share them rely on it."""
-    model = make_model()
-    called: list[str] = []
-    for name, layer in model.visual.named_children():
+@pytest.mark.parametrize(
+    "options", [{}, {"extra_inputs": EXTRAS, "passes": 4, "residual_convolutions": 2}], ids=str
+)
+def test_every_layer_is_called_once_and_gets_a_gradient_whatever_the_images(documents, options):
+    """Processes that share the weights rely on it."""
+    model, called = make_model(**options), []
+    layers = {name: layer for name, layer in model.visual.named_modules() if hasattr(layer, "weight")}
+    for name, layer in layers.items():
         layer.register_forward_hook(lambda *_, name=name: called.append(name))
     model(pack([[text(3)], *documents], model.config)).loss_sum.backward()
-    assert sorted(called) == sorted(name for name, _ in model.visual.named_children())
-    assert all(p.grad is not None for p in model.visual.parameters())
+    assert sorted(called) == sorted(layers)
+    assert all(weight.grad is not None for weight in model.visual.parameters())
 
 
-@pytest.mark.parametrize("config", MODES)
-@torch.no_grad()
-def test_images_of_several_shapes_are_fed_what_each_is_alone(config: TransformerConfig) -> None:
-    visual = make_model(context_mode=config.context_mode).visual
-    parts = [image(SMALL), image(WIDE, 1), image(SMALL, 2, loss=False), image(SINGLE, 3, loss=False)]
-    groups = pack([parts], config).images
-    assert len(groups) > 1
-    alone = torch.cat([visual([group]) for group in groups])
-    assert torch.allclose(visual(groups), alone, atol=1e-5)
+def test_neither_images_nor_scales_nor_schedules_add_operators():
+    def count(*schedules):
+        model = make_model(extra_inputs=EXTRAS, passes=4, input_features="accumulated")
+        codes = [np.arange(schedule.tokens) % CODES for schedule in schedules]
+        batch = pack(
+            [[text(2), ImagePart(s, c, c)] for s, c in zip(schedules, codes, strict=True)], model.config
+        )
+        with pretend_gpu() as gpu:
+            model.to("cuda").embed(batch.to("cuda")).sum().backward()
+        return gpu.operators.total()
+
+    assert count(SMALL, SMALL) == count(*[square([1, 2, 3, 4, 6], 8)] * 9) == count(SMALL, WIDE, TALL)
