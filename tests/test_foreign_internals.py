@@ -73,6 +73,7 @@ GUARDS = {
         "SourceFileLoader.get_code": "test_a_plugin_ignores_stale_bytecode",
         "os._exit": "test_an_edit_during_a_run_is_not_loaded_after_a_crash",
     },
+    "infra/system/quick_exit.py": {"sys.stderr": "test_triton_reports_no_leaks"},
     "infra/preflight.py": {"_private _global_node": "test_a_ray_job_publishes_the_same_bytes_as_in_process"},
     "infra/files/full_disk.py": {"_base_exc": "test_a_full_disk_and_a_damaged_tar_restart_no_workers"},
     "infra/files/remote_file.py": {"_fetch_range": "test_files_are_listed_and_read_and_a_change_is_noticed"},

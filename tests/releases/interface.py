@@ -239,6 +239,8 @@ def _list_members(value: Any) -> set[str]:
 
 
 def _list_parameters(value: Any) -> list[str]:
+    if isinstance(value, type) and hasattr(value, "model_rebuild"):
+        value.model_rebuild()  # A deferred pydantic model has no signature before its first use.
     try:
         parameters = inspect.signature(value).parameters.values()
     except TypeError, ValueError:  # The value is not callable, or is a builtin.

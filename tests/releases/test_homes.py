@@ -773,7 +773,8 @@ def test_a_read_only_home_opens(open_project, caplog, tmp_path_factory, release)
         os.chmod(folder, 0o777)
         with read_only(old.home):
             assert old.status() == outputs
-            assert "in memory, because it is read-only" in caplog.text
+            needs_migration = not (old.home / "home.json").exists()
+            assert ("in memory, because it is read-only" in caplog.text) == needs_migration
             assert "training/pretrain" in old("trace", "04.png")
             assert find_model(model).trained.transformer == outputs[LAST[0]]["folder"]
             with pytest.raises(UserError, match="the home is read-only"):
