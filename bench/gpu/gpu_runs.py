@@ -31,8 +31,13 @@ def run_recipe(recipe: Path, device: str, folder: Path) -> dict[str, Any]:
         RuntimeError: the run failed. The message is the run's log.
     """
     environment = {name: value for name, value in os.environ.items() if name != "RAY_ADDRESS"}
-    command = [str(Path(sys.executable).with_name("nextscale")), "run", "--json", f"--recipe={recipe}"]
-    command += ["--home=home", f"--set=device={device}", f"--set=tokens.device={device}"]
+    command = [str(Path(sys.executable).with_name("nextscale")), "run", "--json", "--debug"]
+    command += [
+        f"--recipe={recipe}",
+        "--home=home",
+        f"--set=device={device}",
+        f"--set=tokens.device={device}",
+    ]
     folder.mkdir(exist_ok=True)
     done = subprocess.run(command, cwd=folder, env=environment, capture_output=True, errors="replace")
     if done.returncode:

@@ -51,6 +51,7 @@ CASES = {
     "pipeline": Case("gpu_runs:run_pipeline", 4),
     "networks/builtin": Case("gpu_agreement:run_checks", 3),
     "networks/photos": Case("gpu_photos:run_checks", 3),
+    "networks/batches": Case("gpu_batches:run_checks", 2),
     "sampling/paper": Case("gpu_sampling:run_checks", 2, {"passes": False}),
     "sampling/passes": Case("gpu_sampling:run_checks", 2, {"passes": True}),
     "sampling/paper-compiled": Case("gpu_sampling:run_checks", 2, {"passes": False, "compiled": True}),

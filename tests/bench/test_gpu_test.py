@@ -16,14 +16,14 @@ import torch
 from tests.model.pretend_cuda import pretend_cuda
 from tests.model.pretend_gpu import pretend_gpu
 
-from bench.gpu import gpu_agreement, gpu_photos, gpu_sampling
+from bench.gpu import gpu_agreement, gpu_batches, gpu_photos, gpu_sampling
 from bench.gpu.gpu_runs import compare_runs, judge_main_job
 from bench.gpu.gpu_test import CASES, plan_waves, run_cases
 from bench.gpu.gpu_timing import sum_busy_seconds
 
 ROOT = Path(__file__).parents[2]
 
-CHECKS = gpu_agreement.CHECKS | gpu_photos.CHECKS
+CHECKS = gpu_agreement.CHECKS | gpu_photos.CHECKS | gpu_batches.CHECKS
 
 pytestmark = pytest.mark.chaos
 
@@ -43,10 +43,10 @@ def test_without_a_gpu_it_says_so_in_one_line():
 
 @pytest.mark.parametrize("name", CHECKS)
 def test_a_network_agrees_on_a_pretended_gpu_and_mixed_up_results_do_not(name):
-    check, has_backward = CHECKS[name], name in ("gradients", "Muon with passes")
+    check, is_whole_job = CHECKS[name], name in ("gradients", "Muon with passes", "captions")
 
     def pretended(device, dtype):
-        pretend = pretend_gpu if has_backward else pretend_cuda
+        pretend = pretend_gpu if is_whole_job else pretend_cuda
         with pretend() if device == "cuda" else nullcontext():
             return check.compute(device, dtype).cpu()
 

@@ -29,7 +29,7 @@ PLAIN = Command(None, ())
 UNSAFE = {"vlm.api_key"}
 """The keys of the shipped recipes whose defaults no home keeps."""
 
-CHANGED_FOR_NEW_HOMES = {}
+CHANGED_FOR_NEW_HOMES = {"": ("vlm.batch_size",)}
 """The keys in which a new home may differ from one of the last release, by a pattern for the case's name."""
 
 

@@ -24,7 +24,7 @@ from nextscale.jobs.common.media.tensors import to_tensor
 from nextscale.jobs.common.models.errors import blame_setting
 from nextscale.jobs.common.models.load import published_folder
 from nextscale.jobs.common.models.text_loading import load_text
-from nextscale.jobs.common.runtime.batch_runner import ON_CPU, Network, Runner
+from nextscale.jobs.common.runtime.batch_runner import GPU_BATCH, ON_CPU, Network, Runner
 from nextscale.jobs.common.runtime.decoding import AnyImage
 from nextscale.model.folder_format import read_config
 from nextscale.model.hub import local_folder
@@ -63,7 +63,12 @@ class DualEncoder:
         self._tokenize, self._runner = tokenize, runner
         self._prepared: set[nn.Module] = set()
         self._of_texts = Network(self._embed_texts, finish=Tensor.float, gpu_batch=256)
-        self.network = Network(self._embed_images, lambda image: fit(image, side, side), Tensor.float)
+        self.network = Network(
+            self._embed_images,
+            lambda image: fit(image, side, side),
+            Tensor.float,
+            gpu_batch=GPU_BATCH * runner.card_factor,
+        )
         """The batched network that maps RGB images to unit-length embeddings [D]."""
 
     def images(self, pictures: Iterable[AnyImage]) -> Tensor:
@@ -76,7 +81,7 @@ class DualEncoder:
 
     def _embed_images(self, batch: list[Image.Image]) -> Tensor:
         self._prepare(self.model.vision_model)
-        return embed_images(self.model, to_tensor(batch).to(self._runner.device, non_blocking=True))
+        return embed_images(self.model, self._runner.upload(to_tensor(batch)))
 
     def _embed_texts(self, batch: list[str]) -> Tensor:
         self._prepare(self.model.text_model)

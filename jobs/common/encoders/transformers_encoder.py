@@ -20,7 +20,7 @@ from torch.nn import functional
 from torch.nn.utils.rnn import pad_sequence
 
 from nextscale.jobs.common.encoders.int8 import probe_images, quantize
-from nextscale.jobs.common.runtime.batch_runner import ON_CPU, Network, Runner
+from nextscale.jobs.common.runtime.batch_runner import GPU_BATCH, ON_CPU, Network, Runner
 from nextscale.jobs.common.runtime.decoding import AnyImage
 from nextscale.model.encoder_config import EncoderConfig, read_encoder_config
 from nextscale.model.pretrained import load_published, quiet
@@ -67,7 +67,9 @@ class PublishedEncoder:
         self._models: dict[Tower, Any] = {}
         self._of_size: dict[int, Network] = {}
         self._of_texts = Network(self._pool_texts, finish=Tensor.float, gpu_batch=256)
-        self.network = Network(self._pool, self._prepare, unit_length, CPU_BATCH)
+        self.network = Network(
+            self._pool, self._prepare, unit_length, CPU_BATCH, GPU_BATCH * runner.card_factor
+        )
         """The batched network that maps RGB images to unit-length embeddings [D]."""
         self.load(tower if self.config.has_text else "vision")
 
@@ -149,7 +151,7 @@ class PublishedEncoder:
         model = self.load("vision")
         inputs = {key: torch.cat([one[key] for one in batch]) for key in batch[0]}
         for key in inputs.keys() - {"spatial_shapes"}:  # NaFlex reads its grid shapes only on the CPU.
-            inputs[key] = inputs[key].to(self._runner.device, non_blocking=True)
+            inputs[key] = self._runner.upload(inputs[key])
         pooled_BD: Tensor = getattr(model, "vision_model", model)(**inputs, **options).pooler_output
         return cast(Tensor, getattr(model, "visual_projection", nn.Identity())(pooled_BD))
 

@@ -1,7 +1,8 @@
 """Run the frozen networks of all jobs: choose their device, precision, memory format and batch size.
 
 On a CPU, batches depend only on the settings and the order of the records, so a unit of work always gives the
-same bytes. On a GPU, running out of memory halves the batch size instead of failing the job.
+same bytes. On a GPU, batches grow with the card's memory, and running out of memory halves the batch size
+instead of failing the job.
 """
 
 from __future__ import annotations
@@ -26,6 +27,7 @@ from nextscale.infra.job import JobSpec
 from nextscale.jobs.common.media.tensors import compute_dtype, computing_on
 from nextscale.jobs.common.runtime.cpu_networks import convert_to_bf16, convert_tokenizer
 from nextscale.jobs.common.runtime.decoding import AnyImage, prepare_ahead
+from nextscale.jobs.common.runtime.unit_progress import notify_user
 
 if TYPE_CHECKING:
     from nextscale.model.tokenizer import ImageTokenizer
@@ -42,6 +44,13 @@ _RESUMES = "then run again: finished work is kept"
 USABLE_FRACTION = 0.8
 """The fraction of a GPU's free memory that a batch is planned to take. The rest is for fragmentation."""
 
+GPU_BATCH = 64
+"""The number of images that an encoder takes at once on a small card."""
+_SMALL_CARD_BYTES = 14 * 2**30
+"""The memory that default batch sizes are made for: a little less than CUDA offers of a 16 GB card."""
+MAX_CARD_FACTOR = 4
+"""The most by which a large card multiplies a default batch size. A work unit seldom has more records."""
+
 
 def _unchanged(value: Any) -> Any:
     return value
@@ -56,6 +65,11 @@ def count_free_bytes(device: torch.device | str) -> int:
     """Return the bytes that this process could still allocate on a CUDA GPU, including torch's own cache."""
     cached = torch.cuda.memory_reserved(device) - torch.cuda.memory_allocated(device)
     return torch.cuda.mem_get_info(device)[0] + cached
+
+
+def round_down_batch(records: int) -> int:
+    """Return the largest power of two that is at most `records`, or 1 for no records."""
+    return 1 << (max(1, records).bit_length() - 1)
 
 
 def resolve_device(requested: str, setting: str) -> str:
@@ -90,7 +104,7 @@ class Network:
     finish: Callable[[Any], Iterable[Any]] = _unchanged
     """The function that converts the output of `forward` to one result per record. It runs in float32."""
     cpu_batch: int = 1
-    gpu_batch: int = 64
+    gpu_batch: int = GPU_BATCH
     """The default batch size on a GPU, as `cpu_batch` is on a CPU. The recipe can override both."""
     fitting: int | None = None
     """The reduced batch size after the GPU ran out of memory, or None if that has not happened."""
@@ -246,6 +260,24 @@ class Runner:
         usual = network.gpu_batch if self.on_gpu else network.cpu_batch
         return network.fitting or self.settings.batch_size or min(usual, self.largest_batch or usual)
 
+    @cached_property
+    def card_factor(self) -> int:
+        """The multiple of a small card's batch sizes that suits this worker's fraction of its GPU: 1, 2 or 4.
+
+        It follows the card's total memory and not the free memory, so that every run rounds alike.
+        """
+        if not self.on_gpu:
+            return 1
+        own = torch.cuda.mem_get_info(self.device)[1] * self.settings.gpus_per_worker
+        return min(MAX_CARD_FACTOR, round_down_batch(int(own / _SMALL_CARD_BYTES)))
+
+    def upload(self, batch: torch.Tensor) -> torch.Tensor:
+        """Copy a batch to the device. The CPU goes on while a GPU still works on the batch before.
+
+        A copy from memory that is not pinned would wait for that work, even with `non_blocking`.
+        """
+        return batch.pin_memory().to(self.device, non_blocking=True) if self.on_gpu else batch
+
     def read_free_bytes(self) -> int:
         """Return the GPU memory that a batch may take now, within this worker's fraction of the GPU."""
         own = torch.cuda.mem_get_info(self.device)[1] * self.settings.gpus_per_worker
@@ -294,6 +326,7 @@ class Runner:
                 # the tensors of the failed batch.
                 network.fitting = len(batch) // 2
                 torch.cuda.empty_cache()
+                notify_user(f"a batch of {len(batch)} does not fit in GPU memory; trying {network.fitting}")
             else:
                 yield from results
                 start += len(batch)

@@ -13,6 +13,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 
 from nextscale.infra.files import storage
+from nextscale.infra.notices import Notice, warn
 from nextscale.infra.reporter import Reporter
 
 FOLDER = "in_progress"
@@ -30,6 +31,7 @@ class _RunningUnit:
     def __init__(self, uri: str, size: int) -> None:
         self.uri, self.size = uri, size
         self.fraction, self.reused = 0.0, 0
+        self.notices: list[str] = []
         self.ended = threading.Event()
 
     def publish_until_ended(self) -> None:
@@ -55,7 +57,7 @@ _running: list[_RunningUnit] = []
 
 @contextmanager
 def tracking_unit(output: str, name: str, size: int) -> Iterator[_RunningUnit]:
-    """Make `track`, `advance_to` and `count_reused` report on the named unit inside a `with` block."""
+    """Make the functions below report on the named unit inside a `with` block."""
     unit = _RunningUnit(storage.join(output, FOLDER, name), size)
     thread = threading.Thread(target=unit.publish_until_ended, name="unit-progress", daemon=True)
     _running.append(unit)
@@ -81,6 +83,14 @@ def count_reused(records: int = 1) -> None:
     """Report that the running unit took the results of some records from an earlier output."""
     for unit in _running[-1:]:
         unit.reused += records
+
+
+def notify_user(message: str) -> None:
+    """Show one line to the user. A worker's output is hidden, so in a unit the driver logs it afterwards."""
+    if _running:
+        _running[-1].notices.append(message)
+    else:
+        warn(Notice(message))
 
 
 def track[T](items: Iterable[T], total: int | None = None) -> Iterator[T]:

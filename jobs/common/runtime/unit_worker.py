@@ -45,6 +45,8 @@ class Success:
     receipt: Receipt
     reused: int
     took: UnitTime
+    notices: tuple[str, ...]
+    """The lines that the unit has for the user."""
 
 
 @dataclass(frozen=True)
@@ -76,7 +78,7 @@ def run_unit(unit: Unit[Any], output: Output, work: Callable[[Unit[Any]], Receip
             receipt = output.finish_unit(work(unit))
             gpu_seconds = _count_reserved_gpus() * (time.monotonic() - start)
             took = UnitTime(os.getpid(), read_core_seconds() - used, gpu_seconds, unit.size)
-            return Success(receipt, running.reused, took)
+            return Success(receipt, running.reused, took, tuple(running.notices))
     except Exception as error:
         explained = find_full_disk(error, output.uri) or error
         return explained if isinstance(explained, UserError) else Failure(traceback.format_exc())

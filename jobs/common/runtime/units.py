@@ -89,6 +89,7 @@ def run_units[P](
     receipts = output.receipts()
     pending = [unit for unit in units if unit.name not in receipts]
     total, reused, times = sum(unit.size for unit in units), 0, []
+    shown: set[str] = set()
     with (
         JobCounter(output.uri, {unit.name: unit.size for unit in pending}, total, report, noun) as counter,
         # The generator is closed explicitly, because a traceback would keep a failed run's workers alive.
@@ -102,6 +103,9 @@ def run_units[P](
             receipts[unit.name] = outcome.receipt
             reused += outcome.reused
             times.append(outcome.took)
+            for notice in (one for one in outcome.notices if one not in shown):
+                shown.add(notice)
+                report.log(notice)
             counter.finish_unit(unit.name)
     meter = get_meter()
     meter.add_units(times)

@@ -9,16 +9,19 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import cached_property
 from itertools import islice
 from typing import Any
 
 from PIL import Image
+from pydantic import BaseModel
 
 from nextscale.infra.config.inference import Inference
 from nextscale.infra.files.full_disk import raise_if_disk_full
 from nextscale.jobs.common.media.images import DecodeError
+from nextscale.jobs.common.runtime.ahead import Load, ahead
+from nextscale.jobs.common.runtime.batch_runner import Runner, can_use_gpu
 from nextscale.jobs.common.runtime.loaded_models import keep_loaded
 from nextscale.jobs.common.vlm.answer_monitor import AnswerMonitor
 from nextscale.jobs.common.vlm.answers import Caption
@@ -45,6 +48,22 @@ _ORDINARY_SIZE = (224, 224)
 """The size of an image that every model accepts."""
 
 
+@dataclass
+class _Prepared[T: BaseModel]:
+    """A request whose images can be decoded before their batch is due."""
+
+    request: Request[T]
+    max_side: int
+    _images: list[Image.Image] | None = None
+
+    def decode(self) -> list[Image.Image] | None:
+        """Return the request's images, or None if one cannot be decoded. They are kept for the next call."""
+        if self._images is None:
+            with suppress(DecodeError):
+                self._images = self.request.images(self.max_side)
+        return self._images
+
+
 class LocalVlm:
     """A VLM backend that runs a transformers model in-process, and caches answers in the folder `cache`."""
 
@@ -65,33 +84,45 @@ class LocalVlm:
         return keep_loaded(key, lambda: Model(self._settings, self._inference))
 
     def ask(self, questions: Iterable[Question[A]]) -> Iterator[Reply[A]]:
-        """Yield a reply to each question, in order, with one batch of questions in memory at a time.
+        """Yield a reply to each question, in order. A GPU's next batch is decoded while the model answers.
 
         Raises:
             UserError: the model cannot be loaded, or its answers are useless.
         """
-        left = iter(questions)
-        while batch := list(islice(left, self._settings.batch_size)):
-            requests = [prepare(question, self._settings) for question in batch]
+        on_gpu = self._settings.device != "cpu" and can_use_gpu()
+        size = self._settings.choose_batch(Runner("cuda").card_factor if on_gpu else None)
+
+        def prepare_early(question: Question[A]) -> _Prepared[A]:
+            one = _Prepared(prepare(question, self._settings), self._settings.max_side)
+            if on_gpu and not recall(self._cache, one.request):
+                one.decode()
+            return one
+
+        def load(question: Question[A]) -> Load:
+            return Load(1, sum(map(len, question.images)))
+
+        # Decoding a photo in full takes far more memory than its file, so only the default few threads do it.
+        left = ahead(questions, prepare_early, load, size if on_gpu else 0)
+        while batch := list(islice(left, size)):
+            requests = [one.request for one in batch]
             stored = [recall(self._cache, request) for request in requests]
-            made = [] if all(stored) else self._replies(requests)
+            made = [] if all(stored) else self._replies(requests, [one.decode() for one in batch])
             for number, request in enumerate(requests):
                 if not stored[number]:
                     store_answer(self._cache, request.name, made[number])
-            for number, question in enumerate(batch):
+            for number, request in enumerate(requests):
                 yield (reply := stored[number] or made[number])
-                self._watch.see(question, reply)
-                self._watch.see_score(question, reply)
+                self._watch.see(request.question, reply)
+                self._watch.see_score(request.question, reply)
 
-    def _replies(self, requests: Sequence[Request[A]]) -> list[Reply[A]]:
+    def _replies(
+        self, requests: Sequence[Request[A]], decoded: Sequence[list[Image.Image] | None]
+    ) -> list[Reply[A]]:
         replies: list[Reply[A]] = [
             Reply(one.question.key, None, "no_answer", detail="an image cannot be decoded")
             for one in requests
         ]
-        images: dict[int, list[Image.Image]] = {}
-        for number, request in enumerate(requests):
-            with suppress(DecodeError):
-                images[number] = request.images(self._settings.max_side)
+        images = {number: own for number, own in enumerate(decoded) if own is not None}
         for attempt in range(self._settings.attempts):
             pending = [number for number in images if replies[number].problem]
             # Some processors cannot batch rows with different numbers of images.

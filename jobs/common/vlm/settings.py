@@ -199,8 +199,15 @@ class TransformersModel(Asked):
     """The number of parallel workers. Null: one per GPU, or on CPUs as many as the cores and memory allow."""
     threads: int = Field(default=1, ge=1)
     """The number of CPU threads per worker."""
-    batch_size: int = Field(default=8, ge=1)
-    """The number of requests per batch."""
+    batch_size: int | None = Field(default=None, ge=1)
+    """The number of requests per batch. Null: 8 on a CPU, and 16 to 64 on a GPU, by its memory.
+
+    The size is halved when a GPU runs out of memory.
+    """
+
+    def choose_batch(self, card_factor: int | None = None) -> int:
+        """Return the number of requests per batch on a GPU with this `Runner.card_factor`, or on a CPU."""
+        return self.batch_size or (16 * card_factor if card_factor else 8)
 
 
 VlmSettings = Annotated[

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import re
+import sys
 from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
@@ -24,7 +25,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.hardware.out_of_memory import explain_out_of_memory
 from nextscale.jobs.common.media.tensors import computing_on
 from nextscale.jobs.common.models.errors import blame_setting
-from nextscale.jobs.common.runtime.batch_runner import Runner, resolve_device
+from nextscale.jobs.common.runtime.batch_runner import Network, Runner, resolve_device
 from nextscale.jobs.common.vlm.answer_format import options
 from nextscale.jobs.common.vlm.answers import Caption
 from nextscale.jobs.common.vlm.decoding import Style, Vocabulary, Writer, build_generate_arguments
@@ -93,6 +94,9 @@ class Model:
         language_model = _read_config(settings.model).get_text_config(decoder=True).model_type
         runner = Runner(self._device, inference or PLAIN_INFERENCE)
         self._dtype = runner.choose_dtype(allow_fp16=not _OVERFLOWING_IN_FP16.search(language_model))
+        # The weights are already in their dtype, so the runner that halves the batches must not autocast.
+        self._batches = Runner(self._device, Inference(precision="fp32"))
+        self._network = Network(self._answer_together, cpu_batch=sys.maxsize, gpu_batch=sys.maxsize)
         with blame_setting("vlm.model", _FIX):
             self._processor = _load_processor(
                 local_folder(settings.model, weights=False), settings.split_images
@@ -124,12 +128,19 @@ class Model:
     ) -> list[tuple[Writer, int]]:
         """Generate answers for a batch, and return each request's finished `Writer` and prompt token count.
 
-        All requests must have the same number of images.
+        All requests must have the same number of images. A GPU that runs out of memory splits the batch.
 
         Raises:
-            UserError: the model cannot answer this kind of question, its logits are not finite, or the
-                batch does not fit in memory.
+            UserError: the model cannot answer this kind of question, its logits are not finite, or
+                memory ran out.
         """
+        return list(self._batches.over(list(zip(requests, images, styles, strict=True)), self._network))
+
+    def _answer_together(
+        self, rows: list[tuple[Request[Any], list[Image.Image], Style]]
+    ) -> list[tuple[Writer, int]]:
+        """Answer requests in one call of the model. New writers make a repeated call sample the same."""
+        requests, images, styles = map(list, zip(*rows, strict=True))
         if not self._processor.chat_template:
             styles = [replace(style, opening="") for style in styles]
         writers = [
@@ -137,8 +148,10 @@ class Model:
             for request, style in zip(requests, styles, strict=True)
         ]
         prompts = [writer.prompt for writer in writers]
-        what = f"a batch does not fit into {'the GPU' if self._device == 'cuda' else 'memory'}"
-        fix = "Lower vlm.batch_size or vlm.max_side, then run again: finished answers are kept"
+        what, keys = "a batch does not fit into memory", "vlm.batch_size or vlm.max_side"
+        if self._device == "cuda":
+            what, keys = "one request does not fit into the GPU", "vlm.max_side"
+        fix = f"Lower {keys}, then run again: finished answers are kept"
         with explain_out_of_memory(what, "vlm", fix), quiet(), computing_on(self._settings.threads):
             inputs = self._inputs(prompts, images).to(self._device, dtype=self._dtype)
             self._model.generate(

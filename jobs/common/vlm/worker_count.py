@@ -54,5 +54,5 @@ def limit_workers_to_memory(
     workers = max(1, int(min(capacity("CPU") / local.threads, cluster.get("memory", 0) / each)))
     # With several drops, the limit is for all of them together.
     if records and not resources.stage:
-        workers = min(workers, math.ceil(records / local.batch_size))
+        workers = min(workers, math.ceil(records / local.choose_batch()))
     return resources.model_copy(update={"workers": workers})

@@ -24,7 +24,7 @@ from nextscale.jobs.common.encoders.transformers_encoder import PublishedEncoder
 from nextscale.jobs.common.fingerprints.shipped_models import find_shipped
 from nextscale.jobs.common.models.errors import blame_setting
 from nextscale.jobs.common.models.load import model_hash
-from nextscale.jobs.common.runtime.batch_runner import ON_CPU, Network, Runner
+from nextscale.jobs.common.runtime.batch_runner import GPU_BATCH, ON_CPU, Network, Runner
 from nextscale.jobs.common.runtime.decoding import AnyImage
 from nextscale.jobs.curate.pictures.settings import (
     Embedding,
@@ -135,7 +135,9 @@ class OpenClip:
         self._loaded: dict[Tower, Any] = {}
         self._load_tower(tower)
         self._of_texts = Network(self._embed_texts, finish=unit_length, gpu_batch=256)
-        self.network = Network(self._embed_images, self._towers.prepare, unit_length)
+        self.network = Network(
+            self._embed_images, self._towers.prepare, unit_length, gpu_batch=GPU_BATCH * runner.card_factor
+        )
         """The network that maps RGB images to unit-length embeddings [D]."""
 
     def images(self, pictures: Iterable[AnyImage], /) -> Tensor:
@@ -152,9 +154,7 @@ class OpenClip:
         return float(self._load_tower("text").logit_scale.detach().exp())
 
     def _embed_images(self, batch: list[Tensor]) -> Any:
-        return self._load_tower("vision").encode_image(
-            torch.stack(batch).to(self._runner.device, non_blocking=True)
-        )
+        return self._load_tower("vision").encode_image(self._runner.upload(torch.stack(batch)))
 
     def _embed_texts(self, batch: list[str]) -> Any:
         return self._load_tower("text").encode_text(self._towers.tokenize(batch).to(self._runner.device))

@@ -4,7 +4,8 @@ Floating-point sums depend on the batch size, the number of threads and the devi
 can select a different code. By default, a CPU therefore encodes each image alone, on one thread. Otherwise,
 images of one schedule are encoded in batches of a fixed size, and the last batch is padded with repeats. The
 images of a batch do not affect each other. A worker on a GPU chooses that size once for each schedule, by the
-free memory. On a GPU the encoders multiply in half precision, while the quantiser always works in float32.
+card and its free memory. On a GPU the encoders multiply in half precision, while the quantiser always works
+in float32.
 
 Shapes: B batch, V views, H W pixels, N tokens of an image.
 """
@@ -22,7 +23,7 @@ from torch import Tensor
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.common.runtime.attempts import die
-from nextscale.jobs.common.runtime.batch_runner import Network, Runner, resolve_device
+from nextscale.jobs.common.runtime.batch_runner import Network, Runner, resolve_device, round_down_batch
 from nextscale.jobs.tokenize.extract.prepare import Picture
 from nextscale.jobs.tokenize.extract.settings import Device, Views
 from nextscale.jobs.tokenize.extract.views import canvas, encode_views
@@ -32,13 +33,14 @@ from nextscale.model.tokenizer import Correction, ImageTokenizer, TokenizerConfi
 COMPUTE_TOKENS: dict[Device, int] = {"cpu": 1, "cuda": 32768}
 """The maximum number of image tokens in a default batch on each device. A batch has at least one image.
 
-The resulting codes depend on these numbers.
+A large card multiplies its number. The resulting codes depend on these numbers.
 """
 
 MAX_BATCH_IMAGES = 16
 """The maximum number of images in a default batch.
 
-Each aspect ratio in a tar wastes half a batch on padding, on average, and a tar often has only 64 images.
+Each aspect ratio in a tar wastes half a batch on padding, on average, and a tar often has only 64 images. A
+large card doubles the number for squares, because most recipes crop all images to that ratio.
 """
 
 _FEATURE_MAPS = 5.5
@@ -61,23 +63,24 @@ class Codes:
     inputs: npt.NDArray[np.uint16]
 
 
-def batch_size(device: Device) -> BatchSize:
+def batch_size(device: Device, card_factor: int = 1) -> BatchSize:
     """Return a function that gives the default number of images per batch for a schedule on this device.
 
     The number is a power of two, so that it divides the usual sizes of tars, also after it is halved.
+    `card_factor` is that of the `Runner`.
     """
-    return lambda schedule: _round_down(min(MAX_BATCH_IMAGES, COMPUTE_TOKENS[device] // schedule.tokens))
+
+    def choose(schedule: ScaleSchedule) -> int:
+        images = MAX_BATCH_IMAGES * (2 if card_factor > 1 and schedule.width == schedule.height else 1)
+        return round_down_batch(min(images, card_factor * COMPUTE_TOKENS[device] // schedule.tokens))
+
+    return choose
 
 
 def estimate_image_bytes(config: TokenizerConfig, schedule: ScaleSchedule) -> int:
     """Estimate the peak memory that each image of a batch takes in a tokenizer's encoder."""
     pixels = schedule.width * schedule.height * (config.cnn_stride / config.stride) ** 2
     return int(_FEATURE_MAPS * torch.float32.itemsize * config.encoder_channels * pixels)
-
-
-def _round_down(images: int) -> int:
-    """Return the largest power of two that is at most `images`, or 1 for no images."""
-    return 1 << (max(1, images).bit_length() - 1)
 
 
 def bucketed[P: Picture](pictures: Iterable[P], size: BatchSize) -> Iterator[list[P]]:
@@ -178,11 +181,11 @@ class PictureEncoder:
 
     def _fit_size(self, schedule: ScaleSchedule) -> int:
         """Return the default batch size for a schedule, halved until a batch fits in a GPU's free memory."""
-        size = batch_size(self._device)(schedule)
+        size = batch_size(self._device, self._runner.card_factor)(schedule)
         if not self.on_gpu:
             return size
         image_bytes = estimate_image_bytes(self._tokenizer.config, canvas(schedule, self._views))
-        return min(size, _round_down(self._runner.read_free_bytes() // image_bytes))
+        return min(size, round_down_batch(self._runner.read_free_bytes() // image_bytes))
 
     def _forward(self, batch: list[tuple[Picture, int]]) -> tuple[Tensor, Tensor]:
         first = batch[0][0]
@@ -197,7 +200,8 @@ class PictureEncoder:
 
 
 def _as_codes(found: tuple[Tensor, Tensor]) -> Iterator[Codes]:
-    return map(Codes, *(codes_BN.cpu().numpy().astype(np.uint16) for codes_BN in found), strict=False)
+    # Targets and inputs travel together, because each copy from a GPU waits for it.
+    return map(Codes, *torch.stack(found).cpu().numpy().astype(np.uint16), strict=False)
 
 
 def to_pixels(pictures: Sequence[npt.NDArray[np.uint8]], device: Device) -> Tensor:
@@ -205,5 +209,5 @@ def to_pixels(pictures: Sequence[npt.NDArray[np.uint8]], device: Device) -> Tens
 
     The pixels are transferred as bytes, which takes a quarter of the bandwidth of floats.
     """
-    pixels_BHW3 = torch.from_numpy(np.stack(pictures)).to(device)
+    pixels_BHW3 = Runner(device).upload(torch.from_numpy(np.stack(pictures)))
     return (pixels_BHW3.permute(0, 3, 1, 2).float() / 127.5 - 1).contiguous()

@@ -71,8 +71,8 @@ class Tokens(Section):
     batch_size: int | None = Field(default=None, ge=1, le=4096)
     """The number of images that are encoded together, such as 32 for tiny images on a CPU.
 
-    It affects rounding, and thus a few codes. Null: one image on a CPU. On a GPU, it is up to 16 images and
-    32,768 tokens, as far as they fit in the free memory. `inference.batch_size` limits it.
+    It affects rounding, and thus a few codes. Null: one image on a CPU. On a GPU, it is up to 32 images, by
+    the card and its free memory. `inference.batch_size` limits it.
     """
     only_used: bool = False
     """Whether to encode only as many documents as the stages will use.

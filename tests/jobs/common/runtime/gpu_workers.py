@@ -95,7 +95,7 @@ def count_gpus_of_actors(folder, vlm):
 
 
 def main(folder):
-    from tests.tiny_vlm import save_vlm
+    from bench.gpu.random_networks import save_vlm
 
     folder = Path(folder)
     vlm, found = save_vlm(folder / "vlm"), {}

@@ -17,6 +17,7 @@ from hypothesis import strategies as st
 from PIL import Image
 from tests.jobs.tokenize.extract.curated import of_family
 from tests.model.pretend_cuda import pretend_cuda
+from tests.model.pretend_gpu import pretend_gpu
 from tests.waiting import wait_until
 from tiny_encoders import publish_encoder
 from torch import nn
@@ -27,7 +28,9 @@ from nextscale.infra.config.inference import Inference
 from nextscale.infra.errors import UserError
 from nextscale.infra.hardware.out_of_memory import OutOfMemoryError, is_out_of_memory
 from nextscale.infra.job import JobSpec, Resources
-from nextscale.infra.outputs.manifest import Output
+from nextscale.infra.notices import Notice
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import Output, Receipt
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.benchmarks.scorers import _ask_detector
 from nextscale.jobs.common.encoders.encoder import load_encoder
@@ -137,6 +140,33 @@ def test_a_gpu_gets_batches_in_bf16_and_gives_what_a_cpu_does(models, name):
     np.testing.assert_allclose(found, expected, atol=0.03)
 
 
+@pytest.mark.integration
+@pytest.mark.parametrize("name", ["transformers", "open_clip", "own encoder"])
+@pytest.mark.parametrize(
+    ("gib", "settings", "sizes"),
+    [
+        (24, {}, [64, 2]),
+        (40, {}, [66]),
+        (40, {"gpus_per_worker": 0.5}, [64, 2]),
+        (40, {"batch_size": 40}, [40, 26]),
+    ],
+)
+def test_an_encoders_batches_follow_the_card(models, monkeypatch, name, gib, settings, sizes):
+    monkeypatch.setitem(globals(), "IMAGES", IMAGES[:2] * 33)
+    with pretend_gpu(memory=gib * GIB), watched() as calls:
+        models[name](gpu(**settings))
+    assert [size for *_, size in calls] == sizes
+
+
+@pytest.mark.integration
+def test_an_encoder_waits_for_the_gpu_only_once_for_all_batches(models):
+    with pretend_gpu() as card:
+        encoder = PublishedEncoder(models["folder"] / "siglip", gpu(batch_size=1))
+        card.waits.clear()
+        encoder.images(IMAGES)
+    assert card.waits.total() == 1
+
+
 def test_a_benchmark_asks_its_detector_in_the_same_batches_after_a_kill(models):
     def query(number, kind):
         text = json.dumps({"tag": "", "include": [{"class": kind}]})
@@ -223,6 +253,29 @@ def test_a_full_gpu_halves_its_batches_once_and_loses_nothing(count, room):
 
     assert list(gpu(precision="fp32").over(range(count), Network(forward))) == list(range(count))
     assert len(failed) == len(set(failed)) <= 6
+
+
+def test_each_smaller_batch_is_announced_once_also_from_a_worker(tmp_path, monkeypatch):
+    def forward(batch):
+        if len(batch) > 2:
+            raise RuntimeError("CUDA error: out of memory")
+        return batch
+
+    def work(unit):
+        list(gpu(precision="fp32").over(range(8), Network(forward)))
+        return Receipt(unit=unit.name, files=(), counts=Counts())
+
+    def in_this_process(output, pending, *_):
+        yield from ((unit, run_unit(unit, output, work)) for unit in pending)
+
+    monkeypatch.setattr(units, "_outcomes", in_this_process)
+    monkeypatch.setattr(report := SilentReporter(), "log", (lines := []).append)
+    units.run_units(
+        Output(str(tmp_path)), [units.Unit(name, None) for name in "ab"], work, report, Resources()
+    )
+    assert lines == [f"a batch of {size} does not fit in GPU memory; trying {size // 2}" for size in (8, 4)]
+    with pytest.warns(Notice, match="does not fit in GPU memory"):
+        work(units.Unit("outside", None))
 
 
 def test_a_judge_without_memory_ends_the_training_instead_of_giving_no_score(models):

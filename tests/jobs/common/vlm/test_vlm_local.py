@@ -216,8 +216,8 @@ def test_one_batch_of_records_loads_one_copy_of_the_model(tiny):
     def count_workers(records, **resources):
         return limit_workers_to_memory(Resources(**resources), tiny, records=records).workers
 
-    assert count_workers(tiny.batch_size) == 1
-    assert count_workers(tiny.batch_size + 1) == min(2, count_workers(None))
+    assert count_workers(tiny.choose_batch()) == 1
+    assert count_workers(tiny.choose_batch() + 1) == min(2, count_workers(None))
     assert count_workers(1, workers=3) == 3
 
 

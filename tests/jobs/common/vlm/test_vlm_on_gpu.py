@@ -2,18 +2,20 @@
 
 import io
 from contextlib import contextmanager
+from dataclasses import replace
 
 import pytest
 import torch
 from PIL import Image
 from safetensors.torch import load_file, save_file
 from tests.model.pretend_gpu import pretend_gpu
-from tests.tiny_vlm import save_vlm
 from torch import nn
 from torch.nn.modules.module import register_module_forward_hook
 
+from bench.gpu.random_networks import save_vlm
 from nextscale.infra.config.inference import Inference
 from nextscale.infra.errors import UserError
+from nextscale.infra.notices import Notice
 from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.common.vlm.answers import Caption
 from nextscale.jobs.common.vlm.open import open_vlm
@@ -64,6 +66,45 @@ def test_a_vlm_computes_in_a_precision_that_suits_the_card_and_the_model(
     with pretend_gpu(capability=capability), record_products() as found:
         caption(settings, precision)
     assert found == {("cuda", dtype)}
+
+
+@pytest.mark.integration
+def test_batches_follow_the_card_and_shrink_without_changing_an_answer(tmp_path):
+    settings = save_vlm(tmp_path, spread=0.5).model_copy(update={"max_tokens": 3, "temperature": 0.7})
+    questions = []
+    for number in range(20):
+        Image.new("RGB", (16, 16), (12 * number, 99, 0)).save(png := io.BytesIO(), "PNG")
+        questions.append(Question(str(number), "caption", Caption, (png.getvalue(),), {"caption": ""}))
+    questions[3] = replace(questions[3], images=(b"no image",))
+
+    def ask(room=99, **changes):
+        """Return the replies, and the sizes of the batches that fit."""
+        sizes = []
+
+        def record(module, _inputs, output):
+            if isinstance(module, nn.Conv2d):
+                if len(output) > room:
+                    raise torch.OutOfMemoryError("CUDA out of memory")
+                sizes.append(len(output))
+
+        # A loaded model is kept for equal settings, with the batch size that it has fallen to.
+        vlm = open_vlm(
+            settings.model_copy(update=changes | {"workers": room}), None, Inference(precision="fp32")
+        )
+        with register_module_forward_hook(record):
+            return list(vlm.ask(questions)), sizes
+
+    replies, sizes = ask(device="cpu")
+    assert (sizes, len({reply.raw for reply in replies}) > 5) == ([7, 8, 4], True)
+    with pretend_gpu():
+        assert ask() == (replies, [15, 4])
+    with pretend_gpu(memory=40 << 30):
+        assert ask(room=98) == (replies, [19])
+        assert ask(batch_size=10) == (replies, [9, 10])
+        with pytest.warns(Notice, match="a batch of 19 does not fit in GPU memory; trying 9"):
+            assert ask(room=9) == (replies, [9, 9, 1])
+        with pytest.raises(UserError, match=r"one request does not fit into the GPU\. Lower vlm\.max_side"):
+            ask(room=0)
 
 
 @pytest.mark.integration

@@ -140,6 +140,22 @@ def test_the_default_batch_follows_the_free_memory_and_the_workers_fraction_of_t
     assert choose_size(6, size=lambda _: 23) == 23
 
 
+def test_a_large_card_takes_more_squares_and_more_tokens_unless_the_recipe_limits_them(tokenizer):
+    def choose_sizes(gib, fraction=1.0, limit=None):
+        large = square([1, 64], cell=8)
+        schedules = (SCHEDULE, replace(SCHEDULE, grids=((1, 1), (2, 4))), large)
+        with pretend_gpu(memory=gib << 30):
+            runner = Runner.capped("tokens", "cuda", fraction, Inference(batch_size=limit))
+            return list(
+                map(
+                    PictureEncoder(copy.deepcopy(tokenizer), CORRECTION, "cuda", None, runner).size, schedules
+                )
+            )
+
+    assert [choose_sizes(gib) for gib in (24, 40, 140)] == [[16, 16, 4], [32, 16, 8], [32, 16, 16]]
+    assert (choose_sizes(80, fraction=0.25), choose_sizes(140, limit=8)) == ([16, 16, 4], [8, 8, 8])
+
+
 def test_the_memory_of_an_image_is_slightly_overestimated(published):
     for config in (config_for(published(SD_VAE)), TokenizerConfig.preset("tiny")):
         schedule = square([1, 16], config.stride)
