@@ -336,11 +336,13 @@ class GrpoTrainer:
         contexts = batch.contexts or [batch.order.context] * len(batch.codes_BN)
         sampling, multiple = of_images(section.sampling), self._multiple or 1
         scored = lay_out_images(model, contexts, batch.codes_BN, schedule, sampling, len(lengths), multiple)
-        reference_BPV = None
+        inputs, reference_BPV = model.prepare_inputs(scored.batch), None
         if self._reference is not None:
             with torch.no_grad(), adapted(model, on=False):
-                reference_BPV = scored.compute_logits(self._reference)
-        new_BPV = scored.compute_logits(model)
+                reference_BPV = scored.compute_logits(
+                    self._reference, inputs if self._reference is model else None
+                )
+        new_BPV = scored.compute_logits(model, inputs)
         weights_K = scale_weights(schedule, section.scale_reweight)[: len(lengths)]
         # Scale the weights to a mean of 1 per code, so that `kl_weight` means the same at every resolution.
         weights_K = weights_K / np.average(weights_K, weights=lengths)

@@ -22,7 +22,7 @@ from nextscale.model.transformer.loss import LossReport, OutputHead, weighted_lo
 from nextscale.model.transformer.network.adapter import AdaptedLinear, adapted, adapter_parameters
 from nextscale.model.transformer.network.attention import pack_attention
 from nextscale.model.transformer.network.cpu_training import in_loss
-from nextscale.model.transformer.network.decoder import Decoder
+from nextscale.model.transformer.network.decoder import Decoder, DecoderInputs
 from nextscale.model.transformer.network.experts import BALANCE_WEIGHT, balance, upcycled
 from nextscale.model.transformer.network.extra_inputs import WINDOW_CELLS, ExtraInputs
 from nextscale.model.transformer.network.lora import add_factors, merge_lora
@@ -145,7 +145,7 @@ class NextScaleTransformer(nn.Module):
         positions of those scales take their states from a pass with the adapter on, and all other positions
         from a pass with it off.
         """
-        inputs = self.embed(batch), rotations(batch.positions_T3, self.config), pack_attention(batch)
+        inputs = self.prepare_inputs(batch)
 
         def states(note: Callable[[Tensor], None] | None) -> Tensor:
             # Routers are balanced over all positions, and compiled layers would recompile for 0 and for 1
@@ -165,9 +165,12 @@ class NextScaleTransformer(nn.Module):
 
     def hidden(self, batch: PackedBatch, note: Callable[[Tensor], None] | None = None) -> Tensor:
         """Return a pack's final hidden states [T, E], and call `note` with each router's probabilities."""
-        rotation = rotations(batch.positions_T3, self.config)
-        hidden_TE: Tensor = self.model(self.embed(batch), rotation, pack_attention(batch), note)
+        hidden_TE: Tensor = self.model(*self.prepare_inputs(batch), note)
         return hidden_TE
+
+    def prepare_inputs(self, batch: PackedBatch) -> DecoderInputs:
+        """Return the decoder's inputs for a pack. Passes with and without the adapter can share them."""
+        return self.embed(batch), rotations(batch.positions_T3, self.config), pack_attention(batch)
 
     def embed(self, batch: PackedBatch) -> Tensor:
         """Return the input embeddings [T, E] of a pack, for both its text and its image positions."""

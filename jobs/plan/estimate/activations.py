@@ -44,7 +44,7 @@ PROMPT_TOKENS = 256
 _DOCUMENT_POSITIONS = 2048
 """The assumed length of a pack's documents, which determines the size of `BucketedAttention`'s masks."""
 _SCORING_COPIES = 8
-"""The number of fp32 copies of a batch's logits that GRPO holds between its loss and its backward pass."""
+"""The number of fp32 copies of a batch's logits that GRPO's loss holds at most, if it is not compiled."""
 _IMAGES, _CELLS = 8, 64
 """The number of images, and of grid cells per side, in the batch on which a tokenizer is measured.
 

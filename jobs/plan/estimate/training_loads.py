@@ -139,7 +139,7 @@ def _reinforcement_load(setup: Setup, settings: ReinforceSettings) -> Load:
             workers=workers,
             batches=math.ceil(own.prompts_per_step / workers) * math.ceil(own.pictures_per_prompt / images),
             compiled=False,
-            scored=rows * scored,
+            scored=images * scored,
             dtype=dtype,
             bucketed=not has_flex_attention(setup.hardware.card.capability),
         )

@@ -27,6 +27,7 @@ from nextscale.model.transformer.generation.sampling import SamplingOptions
 from nextscale.model.transformer.generation.sampling_options import Branch, scale_progress
 from nextscale.model.transformer.generation.writer import has_images
 from nextscale.model.transformer.model import NextScaleTransformer
+from nextscale.model.transformer.network.decoder import DecoderInputs
 from nextscale.model.transformer.sequence.layout import (
     ImagePart,
     PackedBatch,
@@ -50,9 +51,12 @@ class ScoredImages:
     """The image to which each row belongs."""
     images: int
 
-    def compute_logits(self, model: NextScaleTransformer) -> Tensor:
-        """Return the logits [B, P, V] from which a model samples, in the dtype that it computes in."""
-        hidden_TE = model.hidden(self.batch)
+    def compute_logits(self, model: NextScaleTransformer, inputs: DecoderInputs | None = None) -> Tensor:
+        """Return the logits [B, P, V] from which a model samples, in the dtype that it computes in.
+
+        `inputs` is the result of the model's `prepare_inputs` for `batch`, if the caller already has it.
+        """
+        hidden_TE: Tensor = model.model(*inputs or model.prepare_inputs(self.batch))
         hidden_RPE = hidden_TE.index_select(0, self.places_RP.flatten()).view(*self.places_RP.shape, -1)
         weighted_RPE = hidden_RPE * self.factors_RP1
         zeros_BPE = weighted_RPE.new_zeros(self.images, *weighted_RPE.shape[1:])

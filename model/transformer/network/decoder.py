@@ -31,6 +31,8 @@ from nextscale.model.transformer.sequence.positions import rotate
 
 Rotation = tuple[Tensor, Tensor]
 """The RoPE cosines and sines of all positions, [T, D] each."""
+DecoderInputs = tuple[Tensor, Rotation, Attend]
+"""The embeddings [T, E] of a pack, its rotation and its attention function."""
 Pieces = tuple[Callable[..., Any], Callable[..., Any]]
 """The two functions that compute a layer before and after its attention, possibly compiled."""
 Routed = tuple[Tensor, Tensor | None]

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import hashlib
 from pathlib import Path
+from unittest.mock import patch
 
 import numpy as np
 import pyarrow as pa
@@ -227,8 +228,21 @@ def test_rewards_that_name_the_same_encoder_share_it_and_its_embeddings(
     first = loaded.open("a", ClipReward(encoder=encoders["siglip"]))
     assert loaded.open("b", LikenessReward(encoder=encoders["siglip"])) is first
     assert loaded.open("c", LikenessReward(encoder=encoders["dinov2"])) is not first
-    assert first.images(images) is first.images([*images])
+    with patch.object(first, "embed", wraps=first.embed) as embed:
+        assert first.images(images).equal(first.images([*images]))
+        assert embed.call_count == 1
     assert not first.images(images).equal(first.images([noise(2)]))
+
+
+def test_groups_that_are_embedded_ahead_share_one_call(encoders: dict[str, dict[str, str]]) -> None:
+    loaded, groups = RewardEncoders(), [[noise(1), noise(2)], [noise(3)]]
+    encoder = loaded.open("a", LikenessReward(encoder=encoders["dinov2"]))
+    with patch.object(encoder, "embed", wraps=encoder.embed) as embed:
+        expected = [encoder.images(images) for images in groups]
+        assert embed.call_count == 2
+        loaded.embed_ahead([*groups[1], *groups[0]])
+        torch.testing.assert_close([encoder.images(images) for images in groups], expected, atol=1e-5, rtol=0)
+        assert embed.call_count == 3
 
 
 def test_the_reward_for_scenes_reads_the_claims_of_a_caption(tmp_path: Path) -> None:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from functools import cache
 from typing import Any
 
 import pytest
@@ -11,10 +12,12 @@ from torch import Tensor, nn
 from torch._dynamo.exc import FailOnRecompileLimitHit
 from torch._dynamo.utils import counters
 
+from nextscale.model.grpo import Objective, policy_loss
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.transformer.generation.generate import generate
 from nextscale.model.transformer.generation.sampling import SamplingOptions
 from nextscale.model.transformer.generation.writer import Request
+from nextscale.model.transformer.loss import OutputHead, weighted_loss
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.network.decoder import DecoderLayer
 from nextscale.model.transformer.network.kernels import compiled_for_any_length
@@ -157,3 +160,50 @@ def test_a_reinforced_model_with_lora_has_the_plain_gradients() -> None:
         model.model.set_checkpointing(enabled)
         gradients.append(torch.autograd.grad(model(batch).loss_sum, factors))
     torch.testing.assert_close(*gradients, atol=1e-4, rtol=1e-4)
+
+
+@pytest.fixture
+def compiled_losses(monkeypatch: pytest.MonkeyPatch) -> None:
+    """Compile on the CPU the functions of both losses that a GPU compiles."""
+    compile_once = cache(compiled_for_any_length)
+    for module in ("transformer.loss", "grpo"):
+        monkeypatch.setattr(f"nextscale.model.{module}.compiled_on_gpu", lambda one, _: compile_once(one))
+
+
+@pytest.mark.usefixtures("compiled_losses")
+@pytest.mark.parametrize(("dtype", "tolerance"), [(torch.float32, 1e-5), (torch.bfloat16, 0.02)])
+def test_the_fused_cross_entropy_is_the_plain_one_and_compiles_once(dtype, tolerance, monkeypatch) -> None:
+    monkeypatch.setattr("nextscale.model.transformer.loss.MAX_LOGITS", 128 * 16)
+    torch.manual_seed(0)
+    heads, before = [OutputHead(8, rows).to(dtype) for rows in (70, 6)], graphs()
+    for positions in (37, 8, 128):
+        hidden_PE = (4 * torch.randn(positions, 8)).to(dtype).requires_grad_()
+        targets_P, weights_P = torch.randint(76, (positions,)), torch.rand(positions)
+        learning = [hidden_PE, *(head.weight for head in heads)]
+        report = weighted_loss(hidden_PE, targets_P, weights_P, heads)
+        logits_PV = hidden_PE.float() @ torch.cat(learning[1:]).float().T
+        losses_P = nn.functional.cross_entropy(logits_PV, targets_P, reduction="none")
+        found = [report.losses_P, *torch.autograd.grad(report.loss_sum, learning)]
+        expected = [losses_P, *torch.autograd.grad(losses_P @ weights_P, learning, retain_graph=True)]
+        for one, other in zip(found, expected, strict=True):
+            assert (one - other).norm() < tolerance * other.norm()
+        (unweighted_PE,) = torch.autograd.grad(losses_P.sum(), hidden_PE)  # a negative control
+        assert (found[1] - unweighted_PE).norm() > 0.1 * unweighted_PE.norm()
+    assert graphs() - before == 1
+
+
+@pytest.mark.parametrize("kl", ["exact", "k3"])
+def test_the_fused_grpo_loss_is_the_plain_one_and_compiles_once(kl, request) -> None:
+    def compute(images: int, codes: int) -> list[Tensor]:
+        torch.manual_seed(images)
+        new_BPV, reference_BPV = (torch.randn(images, 1 + codes, CODES) for _ in range(2))
+        drawn_BP, old_BP = torch.randint(CODES, new_BPV.shape[:2]), torch.full(new_BPV.shape[:2], -3.0)
+        given = drawn_BP, old_BP, torch.randn(images), torch.rand(2), (1, codes)
+        loss = policy_loss(new_BPV.requires_grad_(), *given, Objective(kl_weight=0.5, kl=kl), reference_BPV)
+        return [*vars(loss).values(), *torch.autograd.grad(loss.loss_sum, new_BPV)]
+
+    shapes = [(3, 4), (5, 9), (2, 16)]
+    expected, before = [compute(*shape) for shape in shapes], graphs()
+    request.getfixturevalue("compiled_losses")
+    torch.testing.assert_close([compute(*shape) for shape in shapes], expected, atol=1e-4, rtol=1e-4)
+    assert graphs() - before == 1
