@@ -74,6 +74,8 @@ class Graphs:
         cuda: Any = torch.cuda  # Its streams and graphs lack type annotations.
         self._stream = self._stream or cuda.Stream(inputs[0].device)
         graph, pool = cuda.CUDAGraph(), next((one.graph.pool() for one in self._graphs.values() if one), None)
+        # cuBLAS then allocates its workspace from the graphs' own memory, which nothing else can take away.
+        torch._C._cuda_clearCublasWorkspaces()
         with cuda.stream(self._stream):
             # Other threads, such as a data loader, may use the GPU meanwhile.
             graph.capture_begin(pool, capture_error_mode="thread_local")

@@ -125,6 +125,13 @@ GUARDS = {
         "_foreach_add_": "test_a_gpu_stacks_equal_shapes_within_a_limit_and_gets_the_cpus_update",
         "_hp_mapping": "test_muon_under_deepspeed_updates_once_per_step_and_resumes",
     },
+    "model/cuda_graphs.py": {"_C _cuda_clearCublasWorkspaces": "test_torch_can_free_the_workspace_of_cublas"},
+    "model/transformer/generation/kv_cache.py": {
+        "_flash_attention_forward": "test_the_flash_kernel_reads_rows_of_any_length_in_place"
+    },
+    "model/transformer/generation/replay.py": {
+        "_dynamo": "test_a_failing_compiler_gives_the_plain_result_with_one_warning"
+    },
     "model/memory.py": {
         "_cdata torch.utils._python_dispatch torch.utils._pytree": (
             "test_views_count_once_and_freed_tensors_only_in_the_peak"

@@ -256,7 +256,7 @@ class ImageTokenizer(nn.Module):
                 f"indices of schedule {schedule.name} must be int64 [batch, {schedule.tokens}], "
                 f"got {shape} of {indices_BN.dtype}"
             )
-        if indices_BN.min() < 0 or indices_BN.max() >= codes:
+        if ((indices_BN < 0) | (indices_BN >= codes)).any():
             raise ValueError(f"indices {shape} point outside the codebook of {codes} rows")
         return self.quantizer.features(indices_BN, schedule.grids, scales)
 

@@ -22,6 +22,7 @@ from nextscale.jobs.generate.overflow import convert_to_fp32
 from nextscale.model.scales import nearest, square, table14
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.generation.generate import generate
+from nextscale.model.transformer.generation.replay import release_generation
 from nextscale.model.transformer.generation.writer import Request
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.sequence.layout import TextPart
@@ -96,7 +97,7 @@ def test_a_seed_names_the_same_image_in_a_gpus_batch_as_alone_on_a_cpu(models):
         gpu.waits.clear()
         found = pixels(generator.complete_each(ask_for(generator, 4), SAMPLING))
     assert np.abs(found - expected).max() <= 1 < np.abs(found[0] - expected[3]).max()
-    # One wait is for the codes, three check the decoder's input and output, and one is for the pixels.
+    # Two waits are for the codes and their logits, two check the decoder's input and output, and one is for the pixels.
     assert gpu.waits.total() == 5
 
 
@@ -106,6 +107,7 @@ def test_a_gpu_halves_a_batch_once_and_names_the_fix_if_one_image_does_not_fit(m
         requests, weights = ask_for(generator, 6), gpu.allocated
         torch.cuda.empty_cache()
         expected = [part.targets for (part,) in generator.sample_tokens(requests, SAMPLING)]
+        release_generation(generator.transformer)
         roomy, gpu.memory = generator.choose_batch(SAMPLING), (weights + 2 * gpu.reserved) // 3
         torch.cuda.empty_cache()
         assert generator.choose_batch(SAMPLING) < 6 < roomy
