@@ -22,6 +22,8 @@ LOSS_TOLERANCE = 0.1
 
 The two runs differ in rounding, and therefore in some codes and in the noise that they sample.
 """
+MAX_HELD_OUT_LOSS = 3.7
+"""The limit for each stage of the main job. Guessing among its 64 codes gives 4.2, and a CPU reaches 3.3."""
 
 
 def run_recipe(recipe: Path, device: str, folder: Path) -> dict[str, Any]:
@@ -87,6 +89,6 @@ def judge_main_job(summary: dict[str, Any]) -> Checks:
     passed = summary["conserved"] and all(tokens.values()) and not errored and "training/rl" in kept
     checks = {"records": {"passed": passed, "documents": tokens, "errored": errored}}
     for stage in ("pretrain_small", "pretrain_large"):
-        first, last = (summary["losses"][f"training/{stage}"][end]["loss"] for end in ("first", "last"))
-        checks[stage] = {"passed": last < first, "first_loss": first, "last_loss": last}
+        loss = summary["losses"][f"training/{stage}"]["last"]["loss/held_out"]
+        checks[stage] = {"passed": loss < MAX_HELD_OUT_LOSS, "held_out_loss": loss}
     return checks

@@ -96,13 +96,13 @@ def test_a_main_job_that_loses_a_family_or_does_not_learn_fails():
             "training/rl": 0,
         }
         assets = [{"asset": key, "counts": {"kept": one, "errored": errored}} for key, one in kept.items()]
-        losses = {"first": {"loss": 2.0}, "last": {"loss": last_loss}}
+        losses = {"last": {"loss/held_out": last_loss}}
         stages = dict.fromkeys(("training/pretrain_small", "training/pretrain_large"), losses)
         checks = judge_main_job({"assets": assets, "conserved": True, "losses": stages})
         return all(one["passed"] for one in checks.values())
 
     assert passed()
-    assert not any([passed(videos=0), passed(errored=1), passed(last_loss=2.0), passed(last_loss=math.nan)])
+    assert not any([passed(videos=0), passed(errored=1), passed(last_loss=4.2), passed(last_loss=math.nan)])
 
 
 @pytest.mark.parametrize("passes", [False, True])

@@ -85,6 +85,8 @@ def compute_on_cpu(operation: Any, args: Any, kwargs: Any) -> Any:
         return operation(args[0].float(), *args[1:], **kwargs).to(args[0].dtype)  # only GPUs have it in bf16
     if operation in _PRODUCTS and args[0].dtype == torch.float16:  # Most CPUs are far slower in fp16.
         return operation(*(x.float() if isinstance(x, Tensor) else x for x in args), **kwargs).half()
+    if operation in (aten._softmax.default, aten._log_softmax.default) and args[2]:
+        return operation(args[0].float(), args[1], False)  # only GPUs convert from half precision in it
     if operation is aten.histc.default:  # only GPUs count integers
         return torch.histc(args[0].float(), *args[1:], **kwargs).to(args[0].dtype)
     if operation is aten._flash_attention_forward.default:
