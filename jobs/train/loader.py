@@ -103,10 +103,6 @@ class Batch:
     documents: tuple[DocumentTokens, ...] = ()
     """The stored form of each document, if the loader `keeps_documents`."""
 
-    def pin_memory(self) -> Batch:
-        """Return a copy of the batch with its tensors in pinned memory. `load_ahead` calls this for a GPU."""
-        return replace(self, packed=self.packed.pin_memory())
-
 
 @dataclass(frozen=True)
 class _Document:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import copy
+import os
 from itertools import pairwise
 from typing import Any
 
@@ -17,12 +19,13 @@ from nextscale.jobs.common.runtime.prefetch import load_ahead
 from nextscale.jobs.common.training import precision
 from nextscale.jobs.common.training.launching.workers import place_workers
 from nextscale.jobs.common.training.loop import task_of
+from nextscale.jobs.common.training.optimizers.deepspeed_setup import import_deepspeed
 from nextscale.jobs.common.training.optimizers.engine import zero_config
 from nextscale.jobs.common.training.precision import how_to_compute
 from nextscale.jobs.common.training.process_group import ALONE, World
 from nextscale.jobs.common.training.reporting.publish import METRICS
 from nextscale.jobs.train import run
-from nextscale.jobs.train.loader import PackLoader, PackOrder, Slot
+from nextscale.jobs.train.loader import PackLoader, PackOrder
 from nextscale.jobs.train.settings import HOW_IT_RUNS, Stage
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.model import NextScaleTransformer
@@ -151,14 +154,9 @@ def test_a_step_of_photos_seldom_waits_for_the_gpu_and_has_the_losses_of_a_cpu(
 
 @pytest.mark.integration
 @pytest.mark.parametrize("workers", [1, 0])
-def test_a_loader_process_delivers_packs_in_pinned_memory(
-    workers: int, packs_folder: str, monkeypatch
-) -> None:
+def test_a_loader_process_delivers_tensors_in_pinned_memory(workers: int, monkeypatch) -> None:
     """Without a loader process nothing is pinned, which is the negative control."""
-    config = TransformerConfig.preset(
-        "tiny", text_vocabulary=10**5, codebook_size=10**5, codebook_width=4, end_id=0
-    )
-    loader, pinned, copied = PackLoader(PackReader([packs_folder]), 0, config, 0.0, 0.0, None), [], []
+    pinned = []
     monkeypatch.setattr(
         torch.Tensor, "pin_memory", lambda tensor: pinned.append(tensor.clone()) or pinned[-1]
     )
@@ -167,8 +165,16 @@ def test_a_loader_process_delivers_packs_in_pinned_memory(
     for name in ("current_device_index", "set_device_index"):
         monkeypatch.setattr(f"torch.accelerator.{name}", lambda *_: 0)
     monkeypatch.setattr("torch.accelerator.current_accelerator", lambda *_, **__: GPU)
-    ((batch,),) = load_ahead(loader.batches, [[Slot(2, 0)]], workers)
-    monkeypatch.setattr(torch.Tensor, "to", lambda tensor, *_, **__: copied.append(tensor))
-    batch.packed.to("cuda")
-    assert len(copied) > 10
-    assert {any(one is other for other in pinned) for one in copied} == {bool(workers)}
+    (values,) = load_ahead(copy.copy, [torch.ones(3)], workers)
+    assert any(values is one for one in pinned) == bool(workers)
+
+
+@pytest.mark.parametrize(
+    ("device", "expected"), [(torch.device("cuda", 2), "2"), (torch.device("cpu"), "10")]
+)
+def test_deepspeed_gets_the_index_of_the_workers_gpu_as_its_local_rank(device, expected, monkeypatch) -> None:
+    """Ray lists GPU 10 before GPU 2, so the worker with that GPU has the local rank 10 and the index 2."""
+    monkeypatch.setenv("DS_ACCELERATOR", "cpu")
+    monkeypatch.setenv("LOCAL_RANK", "10")
+    import_deepspeed(device)
+    assert os.environ["LOCAL_RANK"] == expected

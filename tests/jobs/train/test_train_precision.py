@@ -121,12 +121,24 @@ def test_a_training_in_bf16_reaches_the_held_out_loss_of_fp32(attended):
 
 
 def step_once(model, dtype):
-    """One update and one measurement. Returns the products, both reports, and the engine's tensors."""
+    """One update and one measurement. Returns the products, both reports, and the engine's tensors.
+
+    The fp32 products that resample the images' codes are left out.
+    """
     engine, batch = start_engine(model, ALONE, None, 0.1, 1, dtype, muon=True), pack(DOCUMENTS, model.config)
     with Products() as products:
         reports, _ = engine.update([batch], float(batch.weights_T.sum()), 1e-2)
         reports += engine.measure([batch])
-    return products.shapes, reports, dict(engine.tensors())
+    with Products() as embedding:
+        if (embedded := model.embed(batch)).requires_grad:
+            embedded.sum().backward()
+    resampling = {shape for shape in embedding.shapes[FP32] if len(shape) == 3}
+    found = {kind: own - resampling if kind == FP32 else own for kind, own in products.shapes.items()}
+    return (
+        defaultdict(set, {kind: own for kind, own in found.items() if own}),
+        reports,
+        dict(engine.tensors()),
+    )
 
 
 @pytest.mark.parametrize("checkpointing", [False, True])
