@@ -181,7 +181,8 @@ def move_to_gpu(batch):
     """Copy a pack to the fake GPU. Its supervised positions are found first, while tensors have values."""
     with _disable_current_modes():
         _ = batch.supervised
-    return batch.to("cuda")
+    with patch("torch.Tensor.pin_memory", torch.Tensor.clone):  # Fake tensors cannot be pinned.
+        return batch.to("cuda")
 
 
 _LAUNCH = CachingAutotuner.run
