@@ -128,14 +128,15 @@ def fake_gpu(library, card, build=build_binary):
     replaced = {
         "torch.cuda._lazy_init": lambda: None,
         "torch.cuda.current_device": lambda: 0,
+        "torch.Tensor.pin_memory": lambda tensor: tensor.clone(),
         "torch.cuda.set_device": lambda _: None,
         "torch.cuda._DeviceGuard": lambda _: nullcontext(),
         "torch.cuda.get_device_properties": lambda *_: properties,
         "torch.cuda.get_device_capability": lambda *_: (properties.major, properties.minor),
         "torch.cuda.is_bf16_supported": lambda **_: True,
         "torch.cuda.amp.common.amp_definitely_not_available": lambda: False,
-        "torch.utils._triton.has_triton": lambda: True,
-        "torch._inductor.scheduler.has_triton": lambda: True,
+        "torch.utils._triton.has_triton": lambda **_: True,
+        "torch._inductor.scheduler.has_triton": lambda **_: True,
         "torch._inductor.runtime.triton_helpers.set_driver_to_gpu": lambda: None,
         # What generated code calls in place of operators.
         "torch._C._cuda_getCurrentRawStream": lambda _: 0,
@@ -181,8 +182,7 @@ def move_to_gpu(batch):
     """Copy a pack to the fake GPU. Its supervised positions are found first, while tensors have values."""
     with _disable_current_modes():
         _ = batch.supervised
-    with patch("torch.Tensor.pin_memory", torch.Tensor.clone):  # Fake tensors cannot be pinned.
-        return batch.to("cuda")
+    return batch.to("cuda")
 
 
 _LAUNCH = CachingAutotuner.run

@@ -51,7 +51,7 @@ def test_another_length_of_packs_compiles_nothing(steps):
 )
 def test_attention_kernels_give_the_results_and_gradients_of_the_cpu(run, case):
     found = run("interpreted_attention.py", *case, TRITON_INTERPRET="1")
-    assert sum("tem_fused_flex_attention" in name for name in found["kernels"]) == 2  # forward and backward
+    assert sum("_tem_" in name and "flex_attention" in name for name in found["kernels"]) == 2  # both passes
     assert all(error < 2e-3 for error in found["same"])
     # Negative controls: causal attention within scales, and attention across documents.
     assert all(error > 5e-2 for error in found["causal"] + found["merged"])
