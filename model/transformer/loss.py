@@ -156,21 +156,12 @@ class _WeightedCrossEntropy(torch.autograd.Function):
             ctx.gain = _FP16_PEAK / weights_P.max().clamp(min=1)
             gained_P = weights_P * ctx.gain
         grad_PE = torch.zeros_like(hidden_PE, dtype=torch.float32) if needs_hidden else None
-        # A part's gradient is computed for the aligned rows around the part. A frozen part has none.
-        blocks: list[tuple[slice, Tensor]] = []
-        grads_vE: list[Tensor | None] = [None] * len(parts_vE)
-        for number, (start, stop) in enumerate(bounds):
-            if needs_parts[number]:
-                first, last = start - start % _ALIGNED, stop + -stop % _ALIGNED
-                block_vE = head_VE.new_zeros(last - first, head_VE.shape[1], dtype=torch.float32)
-                blocks.append((slice(first, last), block_vE))
-                grads_vE[number] = block_vE[start - first : stop - first]
+        blocks, grads_vE = _allocate_gradients(head_VE, bounds, needs_parts)
 
-        def process_chunk(chunk: slice) -> Tensor:
+        def process_chunk(chunk: slice, targets_p: Tensor, weights_p: Tensor) -> Tensor:
             logits_pV = hidden_PE[chunk] @ head_VE.T
-            logits_pV[:, bounds[-1][1] :].fill_(-torch.inf)
-            # As views, the arguments would be compiled for their offsets and for the shapes of their bases.
-            targets_p, weights_p = targets_P[chunk].clone(), gained_P[chunk].clone()
+            if (used := bounds[-1][1]) < len(head_VE):
+                logits_pV[:, used:].fill_(-torch.inf)
             if not (needs_hidden or blocks):
                 losses_p: Tensor = compiled_on_gpu(_compute_losses, logits_pV)(logits_pV, targets_p)
                 return losses_p
@@ -184,8 +175,16 @@ class _WeightedCrossEntropy(torch.autograd.Function):
             return losses_p
 
         size = count_chunk_positions(len(head_VE), hidden_PE.device)
-        chunks = [process_chunk(slice(at, at + size)) for at in range(0, len(hidden_PE), size)]
-        losses_P = torch.cat(chunks) if chunks else hidden_PE.new_empty(0, dtype=torch.float32)
+        if len(hidden_PE) > size:
+            chunks = [slice(at, at + size) for at in range(0, len(hidden_PE), size)]
+            # As views, the arguments would be compiled for their offsets and for the shapes of their bases.
+            losses_P = torch.cat(
+                [process_chunk(one, targets_P[one].clone(), gained_P[one].clone()) for one in chunks]
+            )
+        elif len(hidden_PE):
+            losses_P = process_chunk(slice(None), targets_P, gained_P)
+        else:
+            losses_P = hidden_PE.new_empty(0, dtype=torch.float32)
         ctx.save_for_backward(grad_PE, *grads_vE)
         ctx.mark_non_differentiable(losses_P)
         ctx.set_materialize_grads(False)
@@ -218,8 +217,28 @@ def _join_parts(parts_vE: Sequence[Tensor], dtype: torch.dtype) -> tuple[Tensor,
     head_VE = parts_vE[0].new_empty(used + -used % _ALIGNED, width, dtype=dtype)
     for part_vE, (start, stop) in zip(parts_vE, bounds, strict=True):
         head_VE[start:stop] = part_vE
-    head_VE[used:].zero_()
+    if used < len(head_VE):
+        head_VE[used:].zero_()
     return head_VE, bounds
+
+
+def _allocate_gradients(
+    head_VE: Tensor, bounds: Sequence[tuple[int, int]], learns: Sequence[bool]
+) -> tuple[list[tuple[slice, Tensor]], list[Tensor | None]]:
+    """Allocate an fp32 gradient for the aligned rows around each part that learns. A frozen part has none.
+
+    Returns:
+        These blocks with their rows in the joined head, and each part's own rows of its block, or None.
+    """
+    blocks: list[tuple[slice, Tensor]] = []
+    grads_vE: list[Tensor | None] = [None] * len(bounds)
+    for number, (start, stop) in enumerate(bounds):
+        if learns[number]:
+            first, last = start - start % _ALIGNED, stop + -stop % _ALIGNED
+            block_vE = head_VE.new_zeros(last - first, head_VE.shape[1], dtype=torch.float32)
+            blocks.append((slice(first, last), block_vE))
+            grads_vE[number] = block_vE[start - first : stop - first]
+    return blocks, grads_vE
 
 
 def _compute_losses(logits_pV: Tensor, targets_p: Tensor) -> Tensor:
