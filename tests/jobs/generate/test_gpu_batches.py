@@ -97,7 +97,7 @@ def test_a_seed_names_the_same_image_in_a_gpus_batch_as_alone_on_a_cpu(models):
         gpu.waits.clear()
         found = pixels(generator.complete_each(ask_for(generator, 4), SAMPLING))
     assert np.abs(found - expected).max() <= 1 < np.abs(found[0] - expected[3]).max()
-    # Two waits are for the codes and their logits, two check the decoder's input and output, and one is for the pixels.
+    # The CPU waits for the check of the logits, the codes, two checks of the decoder, and the pixels.
     assert gpu.waits.total() == 5
 
 
