@@ -144,7 +144,7 @@ def _build_peer(device: str) -> Any:
     )
     torch.manual_seed(0)
     with torch.device(device):
-        return AutoModelForCausalLM.from_config(theirs)  # type: ignore[no-untyped-call]
+        return AutoModelForCausalLM.from_config(theirs)
 
 
 def time_peer_training(device: str, compiled: bool = False) -> Checks:

@@ -86,7 +86,7 @@ class KeyValueCache:
             keys_RSGD, values_RSGD = self._both_2LRSGD[0, layer], self._both_2LRSGD[1, layer]
             keys_RSGD.flatten(0, 1).index_copy_(0, slots_T, keys)
             values_RSGD.flatten(0, 1).index_copy_(0, slots_T, values)
-            return kernel(queries.unflatten(0, (-1, count)), keys_RSGD, values_RSGD)
+            return kernel(torch.unflatten(queries, 0, (-1, count)), keys_RSGD, values_RSGD)
 
         return attend
 

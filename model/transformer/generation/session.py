@@ -206,7 +206,13 @@ class Session:
         texts_RT = _pad_texts(documents if "prompt" in model.config.extra_inputs else [()] * len(rows))
         on_cpu = torch.from_numpy(source_BM), torch.tensor(state_4R), texts_RT, uniforms_BL
         step = partial(
-            steps.sample_scale, model, self._cache, unadapted and unadapted._cache, tables, plan, constrain
+            steps.sample_scale,
+            model,
+            self._cache,
+            unadapted._cache if unadapted else None,
+            tables,
+            plan,
+            constrain,
         )
         name = None if constrain else (plan, unadapted is None)
         positions = len(rows) * uniforms_BL.shape[1] // len(tables.passes)

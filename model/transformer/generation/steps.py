@@ -268,7 +268,7 @@ def _draw_codes(
     GiB.
     """
     (documents, length), sampling = uniforms_BP.shape, plan.sampling
-    hidden_XBPE = hidden_RPE.unflatten(0, (-1, documents))
+    hidden_XBPE = torch.unflatten(hidden_RPE, 0, (-1, documents))
     codes, kept, sums = [], [], []
     for chunk in position_chunks(length, model.config.codebook_size * documents, hidden_RPE.device):
         # The head is linear, so guiding its inputs lets it run on one row for each document.

@@ -207,9 +207,12 @@ def _run_flex_attention(
     heads = [queries, keys, values]
     if (padded := padded_head_width(width)) > width:
         heads = [pad(x, (0, padded - width)) for x in heads]
-    mixed_1HTD: Tensor = flex.flex_attention(
+    unchecked: Any = flex  # A type checker cannot count the unpacked arguments.
+    mixed_1HTD: Tensor = unchecked.flex_attention(
         *(x.transpose(0, 1)[None] for x in heads),
-        block_mask=flex.BlockMask((length, length), *(x[None, None] for x in lists), (BLOCK, BLOCK), rule),
+        block_mask=unchecked.BlockMask(
+            (length, length), *(x[None, None] for x in lists), (BLOCK, BLOCK), rule
+        ),
         scale=width**-0.5,
         enable_gqa=True,
         kernel_options=options,

@@ -117,7 +117,7 @@ def build_cell_tables(groups: Sequence[tuple[ImageLayout, int]], config: Transfo
     if not placed:  # Every weight must take part in the result, so one map of zeros is computed for no cell.
         one = _describe_image(ImageLayout(_SINGLE_CELL, "native", range(1, 2)), padding, config)
         no_cells = {name: table[:0] for name, table in one.items() if name.endswith(("_P", "_PZ"))}
-        placed.append((one | no_cells, np.zeros((1, 2), np.int32)))
+        placed.append(({**one, **no_cells}, np.zeros((1, 2), np.int32)))
     return _join_images(placed, padding, is_after_maps=config.input_features != "accumulated")
 
 

@@ -121,7 +121,7 @@ class VisualEmbedding(nn.Module):
         with suspend_autocast(rows_NBC):
             resized_UA = self._resize_maps(tables, rows_NBC)
         counts, dtype = count_window_cells(self._config), self.codebook.weight.dtype
-        windows_PZBC = _gather(resized_UA, tables.windows_PZ).unflatten(2, rows_NBC.shape[1:])
+        windows_PZBC = torch.unflatten(_gather(resized_UA, tables.windows_PZ), 2, rows_NBC.shape[1:])
         own_BPC1, neighbours_BPCZ, source_BPCZ, so_far_BPC1, coarse_BPCZ = torch.split(
             windows_PZBC.permute(2, 0, 3, 1), list(counts.values()), dim=3
         )
@@ -157,7 +157,7 @@ class VisualEmbedding(nn.Module):
         assert self.passes is not None
         coarse_BPF, constants_PF = known[0][:, cells], known[1][cells]
         earlier_PZA = embedding(tables.earlier_PZ[cells], rows_NBC.flatten(1), padding_idx=0)
-        earlier_BPF = earlier_PZA.unflatten(2, rows_NBC.shape[1:]).permute(2, 0, 3, 1).flatten(2)
+        earlier_BPF = torch.unflatten(earlier_PZA, 2, rows_NBC.shape[1:]).permute(2, 0, 3, 1).flatten(2)
         features_BPF = torch.cat(
             [coarse_BPF, earlier_BPF, constants_PF.expand(len(coarse_BPF), -1, -1)], dim=2
         )
@@ -176,7 +176,7 @@ class VisualEmbedding(nn.Module):
         if len(tables.enlarge_MHH):
             added_MHWA = _resize(maps_MHWA, tables.enlarge_MHH, tables.enlarge_MWW)
             if self.filters is not None:
-                added_BMCHW = added_MHWA.unflatten(3, rows_NBC.shape[1:]).permute(3, 0, 4, 1, 2)
+                added_BMCHW = torch.unflatten(added_MHWA, 3, rows_NBC.shape[1:]).permute(3, 0, 4, 1, 2)
                 added_BMCHW = convolve_maps(added_BMCHW, self.filters(tables.filter_M))
                 added_MHWA = added_BMCHW.permute(1, 3, 4, 0, 2).flatten(3)
             stacks, depth = tables.maps_SKHW.shape[:2]
@@ -184,7 +184,9 @@ class VisualEmbedding(nn.Module):
             earlier_SKK = added_MHWA.new_ones(depth, depth).tril_().expand(stacks, -1, -1)
             sums_MHWA = earlier_SKK.bmm(added_MHWA.reshape(stacks, depth, -1)).view(maps_MHWA.shape)
             maps_MHWA = sums_MHWA if self.accumulated else torch.cat([maps_MHWA, sums_MHWA])
-        chosen_JHWA = embedding(tables.chosen_J, maps_MHWA.flatten(1)).unflatten(1, maps_MHWA.shape[1:])
+        chosen_JHWA = torch.unflatten(
+            embedding(tables.chosen_J, maps_MHWA.flatten(1)), 1, maps_MHWA.shape[1:]
+        )
         return _resize(chosen_JHWA, tables.resize_JYH, tables.resize_JXW).flatten(0, 2)
 
 
@@ -202,10 +204,9 @@ def tabulate_labels(labels: Sequence[tuple[int, int]], width: int) -> tuple[Tens
 
 def _resize(maps_JHWA: Tensor, rows_JYH: Tensor, columns_JXW: Tensor) -> Tensor:
     """Resize each map with its own pair of matrices: [J, Y, X, A]."""
-    maps_JYWA = rows_JYH.bmm(maps_JHWA.flatten(2)).unflatten(2, maps_JHWA.shape[2:])
-    maps_JXYA = columns_JXW.bmm(maps_JYWA.transpose(1, 2).flatten(2)).unflatten(2, (-1, maps_JHWA.shape[3]))
-    resized_JYXA: Tensor = maps_JXYA.transpose(1, 2)
-    return resized_JYXA
+    maps_JYWA = torch.unflatten(rows_JYH.bmm(maps_JHWA.flatten(2)), 2, maps_JHWA.shape[2:])
+    maps_JXYA = columns_JXW.bmm(maps_JYWA.transpose(1, 2).flatten(2))
+    return torch.unflatten(maps_JXYA, 2, (-1, maps_JHWA.shape[3])).transpose(1, 2)
 
 
 def _gather(rows: Tensor, numbers: Tensor) -> Tensor:

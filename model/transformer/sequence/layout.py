@@ -167,10 +167,6 @@ class PackedBatch:
         copies = iter(copy_together(tensors, device))
         return self._map_tensors(lambda _: next(copies), with_supervised)
 
-    def pin_memory(self) -> PackedBatch:
-        """Return a copy of the batch in pinned memory, which a GPU can read while the CPU goes on."""
-        return self._map_tensors(lambda tensor: tensor.pin_memory(), with_supervised=True)
-
     def _map_tensors(self, change: Callable[[Tensor], Tensor], with_supervised: bool) -> PackedBatch:
         tensors: dict[str, Any] = {k: change(v) for k, v in vars(self).items() if isinstance(v, Tensor)}
         changed = replace(self, images=tuple(group.map_tensors(change) for group in self.images), **tensors)

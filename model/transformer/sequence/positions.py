@@ -16,6 +16,7 @@ import numpy.typing as npt
 import torch
 from torch import Tensor
 
+from nextscale.model.portable_ops import copy_together
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.network.cpu_training import Rotation, trains_on_cpu
 
@@ -59,8 +60,12 @@ def frequency_axes(config: TransformerConfig, device: torch.device | None = None
 
 
 def rope_frequencies(config: TransformerConfig, device: torch.device) -> tuple[Tensor, Tensor]:
-    """Return the axis and the frequency of each of a head's 2F channels."""
-    return frequency_axes(config, device).repeat(2), _frequencies(config, device).repeat(2)
+    """Return the axis and the frequency of each of a head's 2F channels, as the CPU computes them."""
+    cpu = torch.device("cpu")
+    axes, radians = copy_together(
+        [frequency_axes(config, cpu).repeat(2), _frequencies(config, cpu).repeat(2)], device
+    )
+    return axes, radians
 
 
 def rotations(
