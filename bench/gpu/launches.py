@@ -65,8 +65,8 @@ EVALUATIONS = {
 PHASES = {
     "rewards": "reinforce/rewards.py",
     "decoding": "model/tokenizer/",
-    "generation": "transformer/generate.py",
-    "update": "train/engine.py",
+    "generation": "generation/generate.py",
+    "update": "optimizers/engine.py",
 }
 """The phases of a job. An operator belongs to the first phase whose file is on the call stack."""
 

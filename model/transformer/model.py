@@ -174,14 +174,14 @@ class NextScaleTransformer(nn.Module):
 
     def embed(self, batch: PackedBatch) -> Tensor:
         """Return the input embeddings [T, E] of a pack, for both its text and its image positions."""
-        is_text = (batch.tokens_T >= 0) & (batch.tokens_T < self.config.text_vocabulary)
-        x_TE: Tensor = self.model.embed_tokens(batch.tokens_T.where(is_text, self.config.end_id))
+        ids_T = batch.tokens_T.clamp(0, self.config.text_vocabulary - 1)  # Images overwrite the others.
+        x_TE: Tensor = self.model.embed_tokens(ids_T)
         images_PE = self.visual(batch.images)
         places = [group.places_IM.flatten() for group in batch.images]
         places_P = torch.cat([batch.tokens_T[:0], *places])
         inputs_TE, extra = x_TE.index_copy(0, places_P, images_PE.to(x_TE.dtype)), self.visual.extra
         if extra and "prompt" in extra:
-            return inputs_TE + extra.prompts(batch, x_TE, is_text, self.config.boi)
+            return inputs_TE + extra.prompts(batch, x_TE, ids_T == batch.tokens_T)
         return inputs_TE
 
     def logits(self, hidden: Tensor) -> Tensor:

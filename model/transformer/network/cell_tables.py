@@ -63,6 +63,8 @@ class CellTables(NamedTuple):
     enlarge_MWW: Tensor
     filter_M: Tensor
     """The residual convolution of each enlarged map."""
+    sums_KK: Tensor
+    """The triangular matrix that sums each map of a stack with the maps before it."""
     chosen_J: Tensor
     """The map that each resize reads. Without `accumulated` features, the sums follow the maps."""
     resize_JYH: Tensor
@@ -157,6 +159,7 @@ def _join_images(
     result.
     """
     found: dict[str, list[Array]] = {name: [] for name in CellTables._fields}
+    found["sums_KK"].append(np.tri(padding.depth))
     all_maps = padding.depth * sum(len(one["maps_SKHW"]) * len(codes) for one, codes in placed)
     maps = resized = constants = 0
     for one, codes in placed:
@@ -175,6 +178,7 @@ def _join_images(
             "windows_PZ": (one["windows_PZ"] + first_cell_I11) * (one["windows_PZ"] > 0),
             "constants_P": np.tile(constants + one["constants_P"], (len(codes), 1)),
             "constants_UF": one["constants_UF"][None],
+            "sums_KK": (),
         }
         for name, tables in found.items():
             tables += list(renumbered[name]) if name in renumbered else [one[name]] * len(codes)

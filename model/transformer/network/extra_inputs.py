@@ -65,7 +65,7 @@ class ExtraInputs(nn.ModuleDict):
             if is_trained:
                 nn.init.zeros_(layers[-1].weight)
 
-    def prompts(self, batch: PackedBatch, texts_TE: Tensor, is_text_T: Tensor, boi: int) -> Tensor:
+    def prompts(self, batch: PackedBatch, texts_TE: Tensor, is_text_T: Tensor) -> Tensor:
         """Return a pack's `prompt` input [T, E]: a projected mean text embedding at each predicted image.
 
         The mean covers the text before the image in the same document. All other positions get zeros.
@@ -74,9 +74,9 @@ class ExtraInputs(nn.ModuleDict):
         # Position 0 stands for "no image". No text precedes it, so its mean is zero.
         starts_I = torch.cat([places_T[:1], *(group.places_IM[:, 0] for group in batch.images)]).sort().values
         is_own_IT = batch.document_T == batch.document_T[starts_I, None]
-        before_IT = (is_own_IT & is_text_T & (places_T < starts_I[:, None])).float()
+        before_IT = is_own_IT & is_text_T & (places_T < starts_I[:, None])
         means_IE = (before_IT / before_IT.sum(1, keepdim=True).clamp(min=1)).to(texts_TE.dtype) @ texts_TE
-        image_T = (batch.tokens_T == boi).cumsum(0) * (batch.scale_T > 0)
+        image_T = torch.searchsorted(starts_I[1:], places_T, right=True) * (batch.scale_T > 0)
         return embedding(image_T, self["prompt"](means_IE))
 
 

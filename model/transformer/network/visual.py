@@ -181,7 +181,7 @@ class VisualEmbedding(nn.Module):
                 added_MHWA = added_BMCHW.permute(1, 3, 4, 0, 2).flatten(3)
             stacks, depth = tables.maps_SKHW.shape[:2]
             # On a CPU, this product is several times as fast as `cumsum` along an outer axis.
-            earlier_SKK = added_MHWA.new_ones(depth, depth).tril_().expand(stacks, -1, -1)
+            earlier_SKK = tables.sums_KK.expand(stacks, -1, -1)
             sums_MHWA = earlier_SKK.bmm(added_MHWA.reshape(stacks, depth, -1)).view(maps_MHWA.shape)
             maps_MHWA = sums_MHWA if self.accumulated else torch.cat([maps_MHWA, sums_MHWA])
         chosen_JHWA = torch.unflatten(
