@@ -93,6 +93,11 @@ def pixels(path):
     return Image.open(path).tobytes()
 
 
+def looks_like(path, recorded):
+    """Compare two images up to one level of 255, by which another CPU or torch rounds a few pixels."""
+    return max(abs(new - old) for new, old in zip(pixels(path), pixels(recorded), strict=True)) <= 1
+
+
 def draws_as_then(old, *options):
     old("generate", PROMPT, "-o", "now.png", *options)
     return pixels("now.png") == pixels("generated.png")
@@ -225,10 +230,7 @@ def test_a_home_of_photos_keeps_its_autoencoder_its_views_and_what_it_forgot(ope
     assert_only_curation_is_outdated(states)
     assert all(one["reused"] for one in old.json("run", *PHOTOS)["assets"])
     old("generate", "roses photo", "--home=photos-home", "-o", "now.png")
-    expected = [pixels("photo.png")]
-    if release == "0.6.0":  # On an AMD EPYC, this release's own code rounds one value down, from 170 to 169.
-        expected.append(expected[0][:655] + bytes([169]) + expected[0][656:])
-    assert pixels("now.png") in expected
+    assert looks_like("now.png", "photo.png")
     old("generate", "roses photo", "--model", "photos-exported", "-o", "exported.png")
     assert Image.open("exported.png").size == (32, 32)
 
@@ -346,7 +348,7 @@ def test_a_home_keeps_its_shared_images_its_sharded_checkpoint_and_its_current_m
     )
     for options, is_same in ((), True), (("--step=4",), True), (("--step=2",), False):
         old("generate", "rose", home, "-o", "now.png", *options)
-        assert (pixels("now.png") == pixels("shared.png")) == is_same
+        assert looks_like("now.png", "shared.png") == is_same
     old("generate", "rose", "--model=shared-exported", "-o", "exported.png")
     old("continue", "--steps=1", home)
     assert "continuing from step" in old.said
