@@ -215,3 +215,4 @@ vlm.md: reference/vlm.md
 vlm.md#backends: guide/captions.md#choose-a-backend
 vlm.md#caption-a-folder: guide/captions.md
 vlm.md#limit-the-time: guide/captions.md#limit-the-time
+results/model-speed.md#kernel-launches: results/gpu.md#kernel-launches

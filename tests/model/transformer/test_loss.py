@@ -7,6 +7,7 @@ from typing import Any
 
 import pytest
 import torch
+from tests.model.pretend_gpu import pretend_gpu
 from torch import Tensor
 from torch.nn.functional import cross_entropy, linear
 from torch.utils._python_dispatch import TorchDispatchMode
@@ -167,3 +168,19 @@ def test_nothing_supervised_is_a_loss_of_zero() -> None:
     found.loss_sum.backward()
     assert (float(found.loss_sum.detach()), float(found.weight_sum)) == (0, 0)
     assert not any(head.weight.grad.any() for head in case.heads)
+
+
+@pytest.mark.parametrize("is_experimental", [False, True])
+def test_a_gpu_sums_half_precision_products_to_the_plain_gradients(is_experimental):
+    torch.manual_seed(0)
+    head, hidden = OutputHead(16, 2**14 + 70), torch.randn(9, 16).bfloat16().requires_grad_()
+    targets, weights = torch.arange(9) * 2050, torch.rand(9)
+    head.weight.data = head.weight.data.bfloat16().float()
+    plain = torch.nn.functional.cross_entropy(head(hidden.float()), targets, reduction="none") @ weights
+    expected = torch.autograd.grad(plain, [hidden, head.weight])
+    with pretend_gpu(is_experimental=is_experimental):
+        hidden, targets, weights = (x.detach().to("cuda") for x in (hidden, targets, weights))
+        report = weighted_loss(hidden.requires_grad_(), targets, weights, [head.to("cuda")])
+        found = [x.cpu() for x in torch.autograd.grad(report.loss_sum, [hidden, head.weight])]
+    for new, old in zip(found, expected, strict=True):
+        assert (new - old).float().norm() < 0.01 * old.float().norm()
