@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 import pickle
+from pathlib import Path
 from typing import Any
 
 import torch
 from torch import Tensor
-from torch.hub import load_state_dict_from_url
 
 from nextscale.infra.errors import UserError
+from nextscale.jobs.common.models.torch_files import read_torch_file
 from nextscale.model.git_lfs import explain_lfs_pointers
 
 StateDict = dict[str, Tensor]
 
 _NOT_WEIGHTS = (
     *(OSError, RuntimeError, ValueError, LookupError, EOFError, TypeError, AttributeError),
-    pickle.UnpicklingError,
+    *(pickle.UnpicklingError, OverflowError),
 )
 """The exceptions that torch raises for files that are damaged or contain objects other than tensors."""
 
@@ -37,16 +38,14 @@ def load_weights(file: str | None, url: str, where: str, fix: str) -> StateDict:
     weights: Any
     if file is None:
         try:
-            weights = load_state_dict_from_url(
-                url, map_location="cpu", progress=False, check_hash=True, weights_only=True
-            )
+            weights = read_torch_file(_download(url))
         except _NOT_WEIGHTS as error:
             what = f"{url} is not in torch's cache and cannot be downloaded ({error})"
             raise UserError(what, where, fix) from error
     else:
         try:
             with explain_lfs_pointers(file):
-                weights = torch.load(file, map_location="cpu", weights_only=True)
+                weights = read_torch_file(file)
         except FileNotFoundError as error:
             raise UserError("no such file", file, fix) from error
         except _NOT_WEIGHTS as error:
@@ -55,3 +54,12 @@ def load_weights(file: str | None, url: str, where: str, fix: str) -> StateDict:
     if not isinstance(weights, dict) or not all(isinstance(value, Tensor) for value in weights.values()):
         raise UserError("not a state dict", file or url, fix)
     return weights
+
+
+def _download(url: str) -> Path:
+    """Return the file of a URL in torch's cache. If it is missing, download it and verify its checksum."""
+    path = Path(torch.hub.get_dir(), "checkpoints", url.rpartition("/")[2])
+    if not path.exists():
+        path.parent.mkdir(parents=True, exist_ok=True)
+        torch.hub.download_url_to_file(url, str(path), path.stem.rpartition("-")[2], progress=False)
+    return path

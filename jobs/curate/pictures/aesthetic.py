@@ -19,6 +19,7 @@ from torch import Tensor, nn
 
 from nextscale.infra.errors import UserError, one_line
 from nextscale.jobs.common.encoders.transformers_encoder import unit_length
+from nextscale.jobs.common.models.torch_files import read_torch_file
 from nextscale.jobs.common.runtime.batch_runner import ON_CPU, Runner
 from nextscale.jobs.common.runtime.decoding import AnyImage
 from nextscale.jobs.curate.pictures.embedders import LOADING_ERRORS, OpenClip
@@ -112,7 +113,7 @@ def _read(weights: str) -> dict[str, Tensor]:
     with explain_lfs_pointers(path):
         if path.suffix == ".safetensors":
             return load_file(path)
-        state = torch.load(path, map_location="cpu", weights_only=True)
+        state = read_torch_file(path)
     if not isinstance(state, dict):
         raise ValueError(f"it contains a {type(state).__name__}, not a state dict")
     return state

@@ -5,6 +5,8 @@ Shapes: B batch, 3 channels, H W pixels.
 
 from __future__ import annotations
 
+import inspect
+from pathlib import Path
 from typing import Self
 
 from torch import Tensor, nn
@@ -12,6 +14,7 @@ from torchmetrics.functional.image.lpips import _NoTrainLpips
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.common.models.state_dicts import StateDict, load_weights
+from nextscale.jobs.common.models.torch_files import read_torch_file
 from nextscale.jobs.tokenize.tokenizer.no_init import NoInit
 
 LEAST_SIDE = 16
@@ -37,7 +40,10 @@ class Lpips(nn.Module):
         super().__init__()
         # `features` replaces the initial weights. Initialising them and VGG's classifier would take seconds.
         with NoInit():
-            self._net = _NoTrainLpips(net="vgg", pnet_rand=True)
+            self._net = _NoTrainLpips(net="vgg", pnet_rand=True, pretrained=False)
+        # torchmetrics would pass this file to `torch.load`, which refuses its old format.
+        linear = read_torch_file(Path(inspect.getfile(_NoTrainLpips)).parent / "lpips_models/vgg.pth")
+        self._net.load_state_dict(linear, strict=False)
         _fill(self._net, features)
         for part in self._net.modules():
             for name, weight in list(part.named_parameters(recurse=False)):

@@ -72,7 +72,7 @@ def features(weights: Weights, images_BCHW: Tensor) -> list[Tensor]:
 
 def formula(weights: Weights, images_BCHW: Tensor, others_BCHW: Tensor) -> Tensor:
     folder = Path(inspect.getfile(torchmetrics_lpips)).parent / "lpips_models"
-    linear = torch.load(folder / "vgg.pth", map_location="cpu", weights_only=True)
+    linear = torch.load(folder / "vgg.pth", map_location="cpu", weights_only=False)
     total_B = torch.zeros(len(images_BCHW), dtype=torch.float64)
     pairs = zip(features(weights, images_BCHW), features(weights, others_BCHW), strict=True)
     for layer, (ours, others) in enumerate(pairs):
