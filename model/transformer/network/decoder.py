@@ -27,7 +27,7 @@ from nextscale.model.transformer.network.cpu_training import IN_LOSS, Normalisat
 from nextscale.model.transformer.network.experts import Experts
 from nextscale.model.transformer.network.kernels import compiled_for_any_length
 from nextscale.model.transformer.network.token_rows import TextEmbedding
-from nextscale.model.transformer.sequence.positions import rotate
+from nextscale.model.transformer.sequence.positions import rotate_both
 
 Rotation = tuple[Tensor, Tensor]
 """The RoPE cosines and sines of all positions, [T, D] each."""
@@ -79,9 +79,9 @@ class SelfAttention(nn.Module):
     def forward(self, x_TE: Tensor, cos_TD: Tensor, sin_TD: Tensor) -> tuple[Tensor, Tensor, Tensor]:
         """Project hidden states to queries [T, H, D], keys and values [T, G, D], with RoPE applied."""
         heads = (-1, self.head_width)
-        queries_THD = rotate(self.q_norm(self.q_proj(x_TE).unflatten(-1, heads)), cos_TD, sin_TD)
-        keys_TGD = rotate(self.k_norm(self.k_proj(x_TE).unflatten(-1, heads)), cos_TD, sin_TD)
-        return queries_THD, keys_TGD, self.v_proj(x_TE).unflatten(-1, heads)
+        queries_THD = self.q_norm(self.q_proj(x_TE).unflatten(-1, heads))
+        keys_TGD = self.k_norm(self.k_proj(x_TE).unflatten(-1, heads))
+        return *rotate_both(queries_THD, keys_TGD, cos_TD, sin_TD), self.v_proj(x_TE).unflatten(-1, heads)
 
 
 class FeedForward(nn.Module):

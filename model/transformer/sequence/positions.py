@@ -104,3 +104,16 @@ def rotate(x: Tensor, cos: Tensor, sin: Tensor) -> Tensor:
     first, second = x.chunk(2, dim=-1)
     turned = torch.cat([-second, first], dim=-1)
     return (x * cos + turned * sin).to(x.dtype)
+
+
+def rotate_both(queries: Tensor, keys: Tensor, cos: Tensor, sin: Tensor) -> tuple[Tensor, Tensor]:
+    """Apply `rotate` to queries and keys. Without gradients and a compiler, use 5 operators instead of 12."""
+    if torch.is_grad_enabled() or torch.compiler.is_compiling():
+        return rotate(queries, cos, sin), rotate(keys, cos, sin)
+    both = torch.cat([queries, keys], dim=-2)
+    rotated, sin = both * cos.unsqueeze(-2), sin.unsqueeze(-2).chunk(2, dim=-1)[0]
+    (first, second), (new_first, new_second) = both.chunk(2, dim=-1), rotated.chunk(2, dim=-1)
+    new_first.addcmul_(second, sin, value=-1)
+    new_second.addcmul_(first, sin)
+    queries, keys = rotated.to(both.dtype).tensor_split([queries.shape[-2]], dim=-2)
+    return queries, keys
