@@ -15,8 +15,8 @@ from torch.nn import functional
 def resize_by_area(features_BCHW: Tensor, size: Sequence[int]) -> Tensor:
     """Resize a feature map to `size` (rows, columns) by adaptive average pooling.
 
-    MPS pools only between sizes that divide each other, but schedules also pool 8 cells to 3. The CPU
-    therefore pools for MPS. The feature maps are small, so the copies cost little.
+    In torch 2.14, MPS pools only between sizes that divide each other, but schedules also pool 8 cells to 3.
+    The CPU therefore pools for MPS. The feature maps are small, so the copies cost little.
     """
     if features_BCHW.is_mps:
         return resize_by_area(features_BCHW.cpu(), size).to(features_BCHW.device)

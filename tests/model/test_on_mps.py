@@ -22,10 +22,9 @@ from nextscale.model.transformer.sequence.layout import ImagePart
 pytestmark = pytest.mark.integration
 
 MISTAKES = {
-    "interpolatearea: torch expects": lambda x: functional.interpolate(x, (3, 3), mode="area"),
-    "adaptive_avg_pool2d: torch expects": lambda x: functional.adaptive_avg_pool2d(x, 3),
+    "pdist: torch expects": lambda x: functional.pdist(x[0, 0]),
     "sort: torch expects it to fail for torch.bfloat16": lambda x: x.bfloat16().sort(),
-    "linalg_eig: no kernel": torch.linalg.eig,
+    "mode: no kernel": torch.mode,
     "sum: float64": lambda x: x.sum(dtype=torch.float64),
     "a generator of the CPU": lambda x: torch.multinomial(x[0, 0], 1, generator=torch.Generator()),
     "an asynchronous copy": lambda x: torch.ones(3).to(x.device, non_blocking=True),
