@@ -21,7 +21,7 @@ from torch import Tensor
 from bench.gpu.gpu_agreement import Check, closeness, cosine, extract_codes, generate_examples, same
 from bench.gpu.gpu_test import Checks, run_each
 from bench.gpu.random_networks import save_autoencoder
-from nextscale.jobs.common.media.tensors import to_tensor
+from nextscale.jobs.common.media.tensors import computing_on, to_tensor
 from nextscale.jobs.common.models.load import load_transformer
 from nextscale.jobs.common.models.resolve import require_export
 from nextscale.jobs.common.models.text_loading import load_text
@@ -78,7 +78,8 @@ def _find_equal_latents(device: str, dtype: torch.dtype) -> Tensor:
     tokenizer = copy.deepcopy(_fit_tokenizer()).to(device, dtype)
     first_BCHW = to_tensor(generate_examples()[0]).to(device)
     second_BCHW = torch.cat([first_BCHW[1:], -first_BCHW[:1]])
-    first, second = (tokenizer.features(images_BCHW).flatten(1) for images_BCHW in (first_BCHW, second_BCHW))
+    with computing_on(1):  # On three threads, the CPU's rounding does depend on the position.
+        first, second = (tokenizer.features(one_BCHW).flatten(1) for one_BCHW in (first_BCHW, second_BCHW))
     return (first[:, None] == second[None]).all(dim=-1)
 
 

@@ -4,8 +4,7 @@
     make gpu-test ARGS='--only training generation/text --output speed.json'
 
 Each case runs in its own process, so a crash in one does not stop the others. As many cases as fit on the
-machine run at once, but a timing has the GPU alone. The experimental paths are on, unless
-NEXTSCALE_EXPERIMENTAL_GPU is 0. See docs/reference/gpus.md.
+machine run at once, but a timing has the GPU alone. See docs/reference/gpus.md.
 """
 
 from __future__ import annotations
@@ -29,7 +28,6 @@ import psutil
 
 from bench.gpu import gpu_timing
 from bench.harness import RESULTS, build_result, hardware
-from nextscale.model.experimental import VARIABLE
 
 Checks = dict[str, dict[str, Any]]
 """Results by name. Each has the key `passed`, or the key `skipped` with a reason."""
@@ -105,12 +103,7 @@ def main() -> None:
     gib = _USABLE_FRACTION * gpus[0].gib if gpus else float("inf")
     checks: Checks = {}
     seconds: dict[str, int] = {}
-    figures: dict[str, Any] = {
-        "gpus": [gpu.model_dump() for gpu in gpus],
-        "checks": checks,
-        "seconds": seconds,
-    }
-    figures["experimental"] = os.environ.get(VARIABLE, "1") == "1"
+    figures = {"gpus": [gpu.model_dump() for gpu in gpus], "checks": checks, "seconds": seconds}
     result, start = build_result("gpu-test", figures, PACKAGES, options.device), time.monotonic()
     for name, found, took in run_cases(names, options.device, gib, len(gpus), options.timeout):
         found = {f"{name}/{check}".rstrip("/"): one for check, one in found.items()}
@@ -189,7 +182,7 @@ def _run_case(name: str, device: str, lock: int, threads: int, timeout: float) -
     """Run one case in a subprocess. If it crashes or times out, its result is a single failed check."""
     # By default, every process would start a thread and a compiler for each core.
     limits = {"OMP_NUM_THREADS": str(threads), "TORCHINDUCTOR_COMPILE_THREADS": str(max(4, threads))}
-    environment = limits | {VARIABLE: "1"} | os.environ | {gpu_timing.LOCK_VARIABLE: str(lock)}
+    environment = limits | os.environ | {gpu_timing.LOCK_VARIABLE: str(lock)}
     # A timing also waits for the other cases of its wave, which may take their whole time.
     timeout *= 2 if CASES[name].target.startswith("gpu_speed:") else 1
     start = time.monotonic()

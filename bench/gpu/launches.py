@@ -1,23 +1,22 @@
 """Count the operators and synchronisations of the recipe `unified-continue` on the tests' pretend GPU.
 
-    python -m bench.gpu.launches [PART...] [--folder FOLDER]
+    python -m bench.gpu.launches [training] [grpo] [evaluation] [--folder FOLDER]
 
 A small model waits for kernel launches and not for arithmetic, so these counts bound its speed on a GPU.
 
 - `training` counts a step of the first stage, as the mean of 8 steps that write no checkpoint.
 - `grpo` counts a step of GRPO with its rollouts, their decoding and their rewards, as the mean of 2 steps.
 - `evaluation` counts each evaluation job with its loading and judges, divided by the images that it stores.
-- `training-experimental` and `grpo-experimental` count the same steps with NEXTSCALE_EXPERIMENTAL_GPU=1. The
-  replay of a CUDA graph then counts as one operator, and its capture as all its operators.
 
 The recipe runs with its fit for one GPU of 24 GiB, on random photos, edits, subjects and videos. Its networks
 have random weights and their real numbers of layers, but are narrow. The judges that read text are left out.
 The trainings run without DeepSpeed. Nothing is compiled, whereas a real GPU fuses the operators inside the
 layers of a training stage.
 
-An operator is a call of ATen that computes something, so views and allocations do not count. A wait is a
-host synchronisation. An operator of a backward pass belongs to the code that ran its forward pass. These are
-counts of calls, and not timings. Only a run of all parts writes the results file.
+An operator is a call of ATen that computes something, so views and allocations do not count. The replay of a
+CUDA graph counts as one. A wait is a host synchronisation. An operator of a backward pass belongs to the code
+that ran its forward pass. These are counts of calls, and not timings. Only a run of all three parts writes
+the results file.
 """
 
 from __future__ import annotations
@@ -31,7 +30,7 @@ import tempfile
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import redirect_stdout
-from functools import cache, partial
+from functools import cache
 from pathlib import Path
 from types import CodeType, FrameType
 from typing import Any, NamedTuple
@@ -217,7 +216,7 @@ def build(folder: Path, name: str, start: str | None, selection: str) -> tuple[n
     if start:
         shutil.copytree(folder / start, folder / name, symlinks=True)
     with (
-        pretend_gpu_machine(watch=ledger.note, is_experimental=name.endswith("-experimental")) as ledger.jobs,
+        pretend_gpu_machine(watch=ledger.note) as ledger.jobs,
         # The shipped small decoder was not distilled from this random autoencoder.
         patch("nextscale.model.tokenizer.small_decoder_files._MAX_MISMATCH", math.inf),
         redirect_stdout(sys.stderr),
@@ -241,17 +240,17 @@ def prepare(folder: Path, name: str) -> None:
     build(folder, name, None, "packs/pretrain_small,packs/pretrain_large,tokenizer/decoder")
 
 
-def count_training(folder: Path, name: str = "training") -> dict[str, Any]:
+def count_training(folder: Path) -> dict[str, Any]:
     """Return the counts of one step of the first stage."""
     prepare(folder, "packs")
-    _, ledger = build(folder, name, "packs", "training/pretrain_large")
+    _, ledger = build(folder, "training", "packs", "training/pretrain_large")
     return ledger.summarise("training/pretrain_small", range(1, TRAINING_STEPS - 1), TRAINING_STEPS - 2)
 
 
-def count_grpo(folder: Path, name: str = "grpo") -> dict[str, Any]:
+def count_grpo(folder: Path) -> dict[str, Any]:
     """Return the counts of one step of GRPO."""
     prepare(folder, "training")
-    _, ledger = build(folder, name, "training", "training/rl")
+    _, ledger = build(folder, "grpo", "training", "training/rl")
     return ledger.summarise("training/rl", range(1, GRPO_STEPS - 1), GRPO_STEPS - 2)
 
 
@@ -268,13 +267,7 @@ def count_evaluation(folder: Path) -> dict[str, Any]:
     return {"images": sum(images.values())} | totals | found
 
 
-PARTS: dict[str, Callable[[Path], dict[str, Any]]] = {
-    "training": count_training,
-    "grpo": count_grpo,
-    "evaluation": count_evaluation,
-    "training-experimental": partial(count_training, name="training-experimental"),
-    "grpo-experimental": partial(count_grpo, name="grpo-experimental"),
-}
+PARTS = {"training": count_training, "grpo": count_grpo, "evaluation": count_evaluation}
 
 
 def print_counts(counts: Mapping[str, Any], indent: str = "") -> None:

@@ -27,7 +27,6 @@ from torch import Tensor, nn
 from torch.autograd.function import once_differentiable
 
 from nextscale.model.autocast import suspend_autocast
-from nextscale.model.experimental import uses_experimental_gpu
 from nextscale.model.transformer.network.kernels import compiled_on_gpu
 from nextscale.model.transformer.network.token_rows import TokenRows
 
@@ -263,11 +262,8 @@ def _add_product(total: Tensor, left: Tensor, right: Tensor) -> None:
     """Add the product of two matrices to an fp32 matrix in place."""
     if left.dtype == torch.float32:
         total.addmm_(left, right)
-    elif left.is_cuda and uses_experimental_gpu():
+    elif left.is_cuda:
         torch.addmm(total, left, right, out_dtype=torch.float32, out=total)
-    elif left.is_cuda:  # Tiles keep the temporary products small.
-        for rows, part in zip(torch.split(total, 2**14), torch.split(left, 2**14), strict=True):
-            rows += torch.mm(part, right, out_dtype=torch.float32)
     elif left.dtype == torch.float16 and not left.is_meta:  # The product would overflow in fp16.
         total.addmm_(left.float(), right.float())
     elif not left.is_meta:  # Memory estimates use the meta device as a GPU, which allocates nothing here.

@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
+from types import SimpleNamespace
 from typing import Any
 from unittest.mock import patch
 
@@ -131,6 +132,8 @@ def pretend_cuda() -> Iterator[Counter[str]]:
             patch("torch.cuda.synchronize"),
             patch("torch.inference_mode", torch.no_grad),  # Tensors like these have no views in that mode.
             patch("torch.Tensor.pin_memory", Tensor.clone),
+            patch("torch.cuda.get_device_properties", return_value=SimpleNamespace(total_memory=80 << 30)),
+            patch("nextscale.model.cuda_graphs.MAX_GRAPHS", 0),  # Only `pretend_gpu.py` can capture.
             patch("torch.cuda.mem_get_info", return_value=(80 << 30, 80 << 30)),
             patch("torch.cuda.memory_allocated", return_value=0),
             patch("torch.cuda.memory_reserved", return_value=0),

@@ -40,8 +40,6 @@ from torch.nn.functional import scaled_dot_product_attention
 from torch.overrides import TorchFunctionMode, redispatch_function
 from torch.utils._python_dispatch import TorchDispatchMode
 
-from nextscale.model.experimental import VARIABLE
-
 CUDA = torch.device("cuda", 0)
 
 _ATTRIBUTES = {"device": CUDA, "is_cuda": True, "is_cpu": False}
@@ -59,8 +57,6 @@ class PretendGpu:
     name: str = "NVIDIA GeForce RTX 4090"
     capability: tuple[int, int] = (8, 9)
     memory: int = 24 * 2**30
-    is_experimental: bool = True
-    """Whether the paths of `model/experimental.py` are switched on."""
     waits: Counter[str] = field(default_factory=Counter)
     """How often the CPU has waited for the GPU (host synchronisations), by line of code."""
     operators: Counter[str] = field(default_factory=Counter)
@@ -145,7 +141,6 @@ class PretendGpu:
             "accelerator.is_available": lambda: False,  # Otherwise, optimizers ask the driver for a stream.
         }
         with ExitStack() as stack:
-            stack.enter_context(patch.dict("os.environ", {VARIABLE: str(int(self.is_experimental))}))
             for name, replacement in replacements.items():
                 stack.enter_context(patch(f"torch.{name}", replacement, create=True))
             yield

@@ -11,7 +11,6 @@ from typing import Any
 import pytest
 import torch
 from documents import CONFIG, SMALL, WIDE, image, make_model, text
-from tests.model.cuda_rules import find_tensors
 from tests.model.pretend_cuda import pretend_cuda
 from tokenizer_images import random_images
 from torch import Tensor, nn
@@ -141,15 +140,13 @@ class Products(TorchDispatchMode):
         self.aligned: Counter[bool] = Counter()
 
     def __torch_dispatch__(self, operation: Any, _types: Any, args: Any = (), kwargs: Any = None) -> Any:
-        if operation in (torch.ops.aten.mm.dtype, torch.ops.aten.addmm.dtype_out):
-            self.aligned.update(max(x.stride()) % 8 == 0 for x in find_tensors(args) if min(x.shape) >= 8)
+        if operation is torch.ops.aten.addmm.dtype_out:
+            self.aligned.update(max(x.stride()) % 8 == 0 for x in args[:3] if min(x.shape) >= 8)
         return operation(*args, **(kwargs or {}))
 
 
-@pytest.mark.parametrize("experimental", ["0", "1"])
-def test_the_loss_multiplies_aligned_rows(experimental: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_loss_multiplies_aligned_rows() -> None:
     """Although the visual head has two more rows than there are codes."""
-    monkeypatch.setenv("NEXTSCALE_EXPERIMENTAL_GPU", experimental)
     with pretend_cuda():
         model, batch = on_gpu(make_model()).bfloat16(), PACK.to("cuda")
         with Products() as seen:

@@ -15,7 +15,10 @@ from nextscale.jobs.plan.estimate.rates import Observed, Rates, SerialRate
 from nextscale.jobs.plan.estimate.work import Work
 
 ASSUMED_TFLOPS = 400.0
-"""The assumed TFLOP/s of a GPU that trains the transformer: 40% of an H100's peak in bfloat16."""
+"""The TFLOP/s at which an H100 trains the transformer in bfloat16, which is 40% of its peak.
+
+An H200, which has the same peak, reached 411 at 0.5B and 474 at the 7B width (docs/results/gpu.md).
+"""
 OTHER_NETWORKS = 0.25
 """The fraction of training speed assumed for tokenizers and sampling, whose operations are smaller."""
 ASSUMED_ANSWERS = 10.0

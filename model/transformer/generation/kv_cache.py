@@ -5,9 +5,8 @@ lengths as tensors, so none of its shapes depends on them, as a CUDA graph requi
 the only part of generation that depends on the device:
 
 - The flash kernel reads the rows in place, each up to its own length. It needs half precision and a GPU from
-  Ampere on, and takes no mask. This use of it is experimental.
-- A CPU attends to exact slices of the rows, because it can read the lengths without waiting. Without the
-  experimental paths, a GPU waits for the lengths at a large scale, whose slices then suit the flash kernel.
+  Ampere on, and takes no mask.
+- A CPU attends to exact slices of the rows, because it can read the lengths without waiting.
 - Everything else copies a window of the rows, and masks it.
 
 Shapes: R rows of the cache, B rows of a step, Q new positions of a row, T = B * Q, S positions of a row, W
@@ -23,7 +22,6 @@ import torch
 from torch import Tensor
 from torch.nn.functional import pad
 
-from nextscale.model.experimental import uses_experimental_gpu
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.network.attention import Attend, dot_product_attention
 from nextscale.model.transformer.sequence.positions import rope_frequencies
@@ -75,12 +73,11 @@ class KeyValueCache:
         places_BQ = (starts_B[:, None] + torch.arange(count, device=rows_B.device)).clamp(max=self.capacity)
         firsts_B = rows_B * self._room
         slots_T = (firsts_B[:, None] + places_BQ).flatten()
-        suits_flash = ends_BQ is None and self._has_flash
-        if suits_flash and (rows_B.is_meta or uses_experimental_gpu()):
+        if ends_BQ is None and self._has_flash:
             kernel = _build_flash_kernel(firsts_B, starts_B + count, count, window)
         else:
             ends_BQ = (starts_B + count)[:, None] if ends_BQ is None else ends_BQ
-            if (rows_B.is_cpu or (suits_flash and count > WINDOW)) and not torch.compiler.is_compiling():
+            if rows_B.is_cpu and not torch.compiler.is_compiling():
                 kernel = _build_sliced_kernel(rows_B, ends_BQ, self._both_2LRSGD.dtype)
             else:
                 kernel = _build_masked_kernel(rows_B, _build_mask(ends_BQ, window, self._both_2LRSGD.dtype))

@@ -16,7 +16,6 @@ import torch
 from torch import Tensor
 
 from nextscale.model.cuda_graphs import Graphs, Step
-from nextscale.model.experimental import uses_experimental_gpu
 from nextscale.model.transformer.generation.kv_cache import KeyValueCache, count_cache_bytes
 from nextscale.model.transformer.generation.steps import ScaleTables
 from nextscale.model.transformer.model import NextScaleTransformer
@@ -80,7 +79,6 @@ class Workspace:
         products = positions * config.hidden * (3 * config.intermediate + 2 * config.hidden)
         # On most GPUs, the grouped products of experts wait for their group sizes.
         is_replayed = name is not None and not config.experts and products <= _MAX_REPLAYED_PRODUCTS
-        is_replayed = is_replayed and uses_experimental_gpu()
         try:
             return self._graphs.run(name, step, *inputs) if is_replayed else step(*inputs)
         except RuntimeError as error:
@@ -103,7 +101,7 @@ def borrow_workspace(model: NextScaleTransformer) -> Iterator[Workspace]:
     After an error, nothing is kept: memory may have run out, or the cache may hold NaNs.
     """
     workspace, weight = _WORKSPACES.pop(model, None) or Workspace(), model.visual_head.weight
-    if not (weight.is_cuda and uses_experimental_gpu()):
+    if not weight.is_cuda:
         yield Workspace()
         return
     if workspace.may_compile and workspace.seconds > COMPILE_AFTER_SECONDS and not model.config.experts:

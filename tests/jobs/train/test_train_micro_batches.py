@@ -79,12 +79,6 @@ def train(model, world, zero_stage=None, after_first=lambda: None, **options):
     return torch.tensor(results), weights, [passes.count(step) for step in range(3)]
 
 
-def test_by_default_a_gpu_runs_one_pack_at_a_time():
-    with pretend_gpu(is_experimental=False):
-        *_, passes = train(make_model(layers=1).train(), World(0, 1, CUDA, print))
-    assert passes == [len(PACKS)] * 3
-
-
 @pytest.mark.integration
 @pytest.mark.parametrize(
     ("room", "checkpointing", "passes", "logged"),

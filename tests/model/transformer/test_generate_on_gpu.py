@@ -12,7 +12,7 @@ from documents import SMALL, WIDE, image, make_model, score_through_cache, text
 from tests.model.pretend_gpu import pretend_gpu
 
 from nextscale.model.scales import square
-from nextscale.model.transformer.generation import kv_cache, replay
+from nextscale.model.transformer.generation import replay
 from nextscale.model.transformer.generation.generate import generate
 from nextscale.model.transformer.generation.replay import release_generation
 from nextscale.model.transformer.generation.sampling import SamplingOptions
@@ -106,22 +106,6 @@ def test_the_flash_kernel_reads_rows_of_any_length_in_place():
     assert gpu.operators["_flash_attention_forward.default"] == 2 * len(FOUR.grids) * model.config.layers
     torch.testing.assert_close(found, expected, atol=0.02, rtol=0)
     assert not torch.allclose(found, expected.roll(1, 0), atol=0.5)
-
-
-def test_by_default_nothing_is_captured_compiled_or_kept_and_the_samples_are_the_same(monkeypatch):
-    monkeypatch.setattr(replay, "COMPILE_AFTER_SECONDS", 0)
-    monkeypatch.setattr(kv_cache, "WINDOW", 8)  # The two finest scales then count as large.
-    model, codes = make_model(layers=1), [image(FOUR).targets]
-    expected = list(map(describe, generate(model, vary(0))))
-    scores = score_through_cache(model, [EDIT], FOUR, codes)
-    with pretend_gpu(is_experimental=False) as gpu:
-        model.to("cuda")
-        weights = gpu.allocated
-        assert [list(map(describe, generate(model, vary(0)))) for _ in range(2)] == [expected] * 2
-        assert (gpu.allocated, model.model.pieces) == (weights, None)
-        found = score_through_cache(model.half(), [EDIT], FOUR, codes)
-    torch.testing.assert_close(found, scores, atol=0.02, rtol=0)
-    assert not gpu.operators.keys() & {"graph", "_flash_attention_forward.default"}
 
 
 def count_work(model, gpu, images, **more):

@@ -17,7 +17,6 @@ import torch
 from nextscale.jobs.common.runtime.batch_runner import count_free_bytes
 from nextscale.jobs.common.training.precision import how_to_compute
 from nextscale.jobs.common.training.process_group import World
-from nextscale.model.experimental import uses_experimental_gpu
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.network.kernels import is_compiler_on
 from nextscale.model.transformer.sequence.joining import join_packs, split_report
@@ -45,8 +44,7 @@ class MicroBatches:
     def join(self, batches: Sequence[Any]) -> list[Any]:
         """Return the micro-batches of the next step. All processes must call this together, once a step."""
         self._steps += 1
-        may_fill = self._world.device.type == "cuda" and not self._world.saves_memory
-        if self._steps == 2 and may_fill and uses_experimental_gpu():
+        if self._steps == 2 and self._world.device.type == "cuda" and not self._world.saves_memory:
             self._fill_memory(batches)
         end_id, (_, multiple) = self._model.config.end_id, how_to_compute(self._world.device)
         return [
