@@ -162,11 +162,10 @@ class _WeightedCrossEntropy(torch.autograd.Function):
             logits_pV = hidden_PE[chunk] @ head_VE.T
             if (used := bounds[-1][1]) < len(head_VE):
                 logits_pV[:, used:].fill_(-torch.inf)
-            losses_p: Tensor
             if not (needs_hidden or blocks):
-                losses_p = compiled_on_gpu(_compute_losses, logits_pV)(logits_pV, targets_p)
-                return losses_p
-            differentiate = compiled_on_gpu(_differentiate, logits_pV)
+                compute: Callable[..., Tensor] = compiled_on_gpu(_compute_losses, logits_pV)
+                return compute(logits_pV, targets_p)
+            differentiate: Callable[..., Sequence[Tensor]] = compiled_on_gpu(_differentiate, logits_pV)
             losses_p, grad_pV, at_targets_p = differentiate(logits_pV, targets_p, weights_p)
             grad_pV.scatter_(1, targets_p[:, None], at_targets_p[:, None])
             if grad_PE is not None:
