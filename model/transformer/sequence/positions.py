@@ -107,8 +107,11 @@ def rotate(x: Tensor, cos: Tensor, sin: Tensor) -> Tensor:
 
 
 def rotate_both(queries: Tensor, keys: Tensor, cos: Tensor, sin: Tensor) -> tuple[Tensor, Tensor]:
-    """Apply `rotate` to queries and keys. Without gradients and a compiler, use 5 operators instead of 12."""
-    if torch.is_grad_enabled() or torch.compiler.is_compiling():
+    """Apply `rotate` to queries and keys. Uncompiled generation uses 5 operators instead of 12.
+
+    Those round differently, whereas GRPO's reference must have the bits of its policy, even under `no_grad`.
+    """
+    if torch.compiler.is_compiling() or not torch.is_inference_mode_enabled():
         return rotate(queries, cos, sin), rotate(keys, cos, sin)
     both = torch.cat([queries, keys], dim=-2)
     rotated, sin = both * cos.unsqueeze(-2), sin.unsqueeze(-2).chunk(2, dim=-1)[0]
