@@ -77,7 +77,7 @@ def _choose_dtype(device: str) -> torch.dtype:
 
 
 def _build_workload(size: str, device: str, config: TransformerConfig) -> train_step.Workload:
-    """Return the packs of one step: those of `nextflow` at 256 pixels, or the paper's at 1,024 pixels."""
+    """Describe one step's packs, as in `nextflow` at 256 pixels, or as in the paper at 1,024 pixels."""
     length, packs, schedule = 5120, 8, square((1, 2, 3, 4, 6, 8, 12, 16, 32), 8)
     if device == "cpu":
         length, packs, schedule = 512, 2, square((1, 2, 4), 8)

@@ -53,7 +53,7 @@ class MicroBatches:
         ]
 
     def split(self, reports: Sequence[Any], batches: Sequence[Any]) -> list[Any]:
-        """Return a report for each of the step's batches, given those of its micro-batches on the CPU."""
+        """Split the micro-batches' reports, which are on the CPU, into one report for each batch."""
         return [
             one
             for report, group in zip(reports, self._group(batches), strict=True)
