@@ -7,7 +7,8 @@ from __future__ import annotations
 
 import importlib
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from itertools import batched
 from types import ModuleType
 from typing import Any
 
@@ -40,6 +41,9 @@ _CREDENTIALS = {
 }
 
 _CHECKSUMS = ("request_checksum_calculation", "response_checksum_validation")
+
+_MAX_BULK_DELETE = 1000
+"""The number of objects that S3 deletes in one request."""
 
 
 def connect(uri: str, s3_attempts: int) -> tuple[Any, str]:
@@ -93,6 +97,34 @@ def objects(uri: str, fs: Any, folder: str) -> Iterator[tuple[str, int, str]]:
         # Web consoles and Hadoop write such marker objects to stand for folders.
         if not (name.endswith("/") or (size == 0 and (name.endswith("_$folder$") or name in folders))):
             yield name, size, mark
+
+
+def remove(uri: str, fs: Any, path: str) -> None:
+    """Delete the object at a path, and all objects below it.
+
+    The `rm` of fsspec is not used, because it takes a name such as `run[1]` for a pattern. So do its `copy`,
+    `mv`, `get`, `put` and `cat`; their variants for one file, such as `rm_file`, do not.
+    """
+    path = path.rstrip("/")
+    if not fs.exists(path):
+        return
+    is_s3 = uri.startswith("s3://")
+    names = [one["name"] for one in _s3_objects(fs, f"{path}/")] if is_s3 else fs.find(path)
+    names += [path] * (is_s3 and "/" in path and fs.isfile(path))
+    for batch in batched(names, _MAX_BULK_DELETE, strict=False):
+        if not (is_s3 and len(batch) > 1 and _delete_in_bulk(fs, batch)):
+            for name in batch:
+                fs.rm_file(name)
+
+
+def _delete_in_bulk(fs: Any, paths: Sequence[str]) -> bool:
+    """Delete objects of one S3 bucket with a single request, and return whether all of them are gone."""
+    objects = {"Objects": [{"Key": path.partition("/")[2]} for path in paths], "Quiet": True}
+    try:
+        reply = fs.call_s3("delete_objects", Bucket=paths[0].partition("/")[0], Delete=objects)
+    except OSError:  # The request needs a checksum, and some stores do not support botocore's kind.
+        return False
+    return not reply.get("Errors")
 
 
 def _azure_objects(fs: Any, folder: str) -> Iterator[dict[str, Any]]:

@@ -2,6 +2,7 @@
 
 A URI is a plain string: a local path or `s3://bucket/key`. Data sources may also be on `gs://`, `az://` or
 `hf://`. Every failure of an object store is raised as a `UserError`, even in the middle of a stream.
+A URI is never a pattern: `*`, `?` and `[` stand for themselves.
 
 To *publish* a file is to write it atomically, so that a reader sees the whole file or nothing. Locally, that
 takes a temporary file, `fsync` and a rename. On S3, it is a single PUT, which becomes visible only once it is
@@ -20,7 +21,7 @@ import secrets
 import shutil
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager, nullcontext
+from contextlib import contextmanager
 from dataclasses import dataclass
 from datetime import datetime
 from functools import cache
@@ -385,17 +386,11 @@ def remove(uri: str) -> None:
     """Remove a file, or a folder with everything below it, if it exists."""
 
     def delete(fs: Any, path: str) -> None:
-        try:
-            with nullcontext() if is_remote(uri) else explain_denied_writes(Path(path)):
-                if fs.exists(path):
-                    fs.rm(path, recursive=True)
-        except OSError:
-            if not is_remote(uri):
-                raise
-            # Delete the files one by one. A bulk delete needs a checksum, and some stores do not support the
-            # kind that botocore sends.
-            for one in fs.find(path):
-                fs.rm_file(one)
+        if is_remote(uri):
+            object_stores.remove(uri, fs, path)
+        elif fs.exists(path):
+            with explain_denied_writes(Path(path)):
+                fs.rm(path, recursive=True)  # The local file system expands no patterns.
 
     _guard(uri, delete)
 

@@ -88,7 +88,7 @@ class Project:
         # choose. No cluster is asked yet, so `min_workers` cannot be compared with the fit's workers.
         if self._recipe and not start_draft(self.home, self._recipe, self._overrides).fit_section.pixels:
             checked = [one for one in self._overrides if not one.partition("=")[0].endswith(".min_workers")]
-            draft_with_fit(self.home, self._recipe, checked, has_gpu=False)
+            draft_with_fit(self.home, self._recipe, checked, has_gpu=False, is_preview=True)
 
     def __repr__(self) -> str:
         return f"nextscale.Project({self._recipe!r}, home={self.home!r})"
@@ -212,7 +212,9 @@ class Project:
         """Write a short recipe that builds the same outputs in a new home, as `nextscale recipe -o` does."""
         from nextscale.pipelines.workspace.recipes.recipe_report import write_short_recipe
 
-        workspace = draft_with_fit(self.home, self._recipe, self._overrides, self._fit, unset=self._unset)
+        workspace = draft_with_fit(
+            self.home, self._recipe, self._overrides, self._fit, unset=self._unset, is_preview=True
+        )
         write_short_recipe(workspace, Path(path))
 
     def current_model(self) -> str | None:

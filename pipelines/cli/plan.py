@@ -242,7 +242,15 @@ def _draft_workspace(
     from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 
     read = partial(
-        draft_with_fit, home, recipe, asked=fit, has_gpu=has_gpu, gpus=gpus, unset=unset, explains=True
+        draft_with_fit,
+        home,
+        recipe,
+        asked=fit,
+        has_gpu=has_gpu,
+        gpus=gpus,
+        unset=unset,
+        explains=True,
+        is_preview=True,
     )
     workspace, warnings = read(settings), []
     if folder := _missing_example_folder(recipe, workspace.recipe):

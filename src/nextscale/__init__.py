@@ -24,6 +24,9 @@ if not os.path.isdir(os.path.join(__path__[0], "jobs")):
 if "OMP_WAIT_POLICY" not in os.environ:
     os.environ.setdefault("GOMP_SPINCOUNT", "1000")
 
+# Libraries read these variables when they load, and nextscale's modules load them only after this line.
+os.environ.update(import_module("nextscale.infra.system.telemetry").list_opt_outs())
+
 # The public names are imported on first use, because importing torch and Dagster takes seconds.
 _MODULES = {
     "Model": "jobs.generate.model",

@@ -59,6 +59,12 @@ _REJECTION_PATTERNS = {
 }
 """The parameters that some servers reject, each with a regular expression that matches the server's error."""
 
+OPENAI_HOST = "api.openai.com"
+
+_NECESSARY_HEADERS = frozenset(
+    ("accept", "accept-encoding", "authorization", "content-length", "content-type", "host", "user-agent")
+) | {"x-stainless-raw-response"}  # The library reads this one back from its request.
+
 _LOG = logging.getLogger(__name__)
 
 
@@ -92,6 +98,17 @@ def _tls_context() -> ssl.SSLContext:
     return httpx2.create_ssl_context()
 
 
+async def _drop_openai_headers(request: httpx2.Request) -> None:
+    """Remove all but the necessary headers from a request to any server but OpenAI's.
+
+    The library adds an organisation, a project and custom headers from the environment, and facts about this
+    machine.
+    """
+    if request.url.host != OPENAI_HOST:
+        for name in request.headers.keys() - _NECESSARY_HEADERS:
+            del request.headers[name]
+
+
 class Client:
     """An asynchronous client for one OpenAI-compatible server, with limits on rate and concurrency.
 
@@ -110,7 +127,11 @@ class Client:
             api_key=key,
             timeout=settings.timeout,
             max_retries=0,
-            http_client=DefaultAsyncHttpxClient(verify=_tls_context()),
+            # Without this header, one in `$OPENAI_CUSTOM_HEADERS` would replace the key.
+            default_headers={"Authorization": f"Bearer {key}"},
+            http_client=DefaultAsyncHttpxClient(
+                verify=_tls_context(), event_hooks={"request": [_drop_openai_headers]}
+            ),
         )
         per_minute = settings.requests_per_minute
         # Requests are evenly spaced, so that no minute exceeds the limit. The first request waits too,

@@ -16,6 +16,7 @@ from ray.data.llm import build_processor, vLLMEngineProcessorConfig
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.launching.local_ray import ensure_ray
+from nextscale.infra.system.telemetry import list_opt_outs
 from nextscale.jobs.common.media.images import DecodeError
 from nextscale.jobs.common.runtime.loaded_models import keep_loaded
 from nextscale.jobs.common.vlm.answer_format import without_thoughts
@@ -28,7 +29,6 @@ from nextscale.jobs.common.vlm.prompts import check_prompts
 from nextscale.jobs.common.vlm.question import A, Problem, Question, Reply
 from nextscale.jobs.common.vlm.request import Request, prepare
 from nextscale.jobs.common.vlm.settings import InClusterVllm
-from nextscale.jobs.common.vlm.vllm_process import disable_vllm_usage_stats
 from nextscale.model.hub import is_hub_name, split_name
 
 Row = dict[str, Any]
@@ -71,7 +71,7 @@ def engine_config(settings: InClusterVllm) -> vLLMEngineProcessorConfig:
         },
         concurrency=(1, settings.engines),
         batch_size=settings.batch_size,
-        runtime_env={"env_vars": disable_vllm_usage_stats()},
+        runtime_env={"env_vars": list_opt_outs()},
         # The engine takes and returns text, because only its own tokenizer counts image tokens.
         prepare_multimodal_stage={"enabled": True, "chat_template_content_format": "openai"},
         tokenize_stage=False,

@@ -20,7 +20,7 @@ from contextlib import contextmanager
 from nextscale.infra.errors import UserError
 from nextscale.jobs.common.vlm.answer_monitor import AnswerMonitor
 from nextscale.jobs.common.vlm.cache import recall, store_answer
-from nextscale.jobs.common.vlm.client import Client
+from nextscale.jobs.common.vlm.client import OPENAI_HOST, Client
 from nextscale.jobs.common.vlm.prompts import check_prompts
 from nextscale.jobs.common.vlm.question import A, Question, Reply
 from nextscale.jobs.common.vlm.request import prepare
@@ -126,7 +126,7 @@ def read_key(settings: OpenAiEndpoint, where: str = "vlm.api_key") -> str:
 
     OpenAI's key is sent to another server only if the recipe names its variable.
     """
-    is_openai = settings.base_url.startswith("https://api.openai.com/")
+    is_openai = settings.base_url.startswith(f"https://{OPENAI_HOST}/")
     variable = settings.api_key or ("OPENAI_API_KEY" if is_openai else None)
     if variable is None:
         return "no-key-needed"  # The library requires a key, and a server without authentication ignores it.

@@ -17,6 +17,7 @@ from http.client import HTTPConnection, HTTPException
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.system.processes import Child
+from nextscale.infra.system.telemetry import list_opt_outs
 from nextscale.jobs.common.models.errors import blame_setting
 from nextscale.jobs.common.runtime.loaded_models import keep_loaded
 from nextscale.jobs.common.vlm.prompts import check_prompts
@@ -29,11 +30,6 @@ _HOST = "127.0.0.1"
 _MAX_IMAGES = 8
 _HIDDEN_VARIABLES = ("PYTHONPATH", "PYTHONHOME", "VIRTUAL_ENV", "VLLM_API_KEY")
 """The environment variables hidden from the server, since they would expose our packages or require a key."""
-
-
-def disable_vllm_usage_stats() -> dict[str, str]:
-    """Return the variable that turns off the usage reports of vLLM, unless the user has set it."""
-    return {"VLLM_NO_USAGE_STATS": os.environ.get("VLLM_NO_USAGE_STATS") or "1"}
 
 
 class StartedVlm:
@@ -82,7 +78,7 @@ class _ServerProcess:
         # The name is unique, so another program that takes the port first is not mistaken for this server.
         self.name = f"nextscale-{os.getpid()}-{self.port}"
         environment = {name: value for name, value in os.environ.items() if name not in _HIDDEN_VARIABLES}
-        self._child = Child(self._command(settings), env=environment | disable_vllm_usage_stats())
+        self._child = Child(self._command(settings), env=environment | list_opt_outs())
         self.close = self._child.close
         self._wait(settings.start_timeout)
 

@@ -27,6 +27,7 @@ def draft_with_fit(
     unset: Sequence[str] = (),
     explains: bool = False,
     gpus: int | None = None,
+    is_preview: bool = False,
 ) -> Workspace:
     """Load a recipe with all its layers, without storing it. `start_draft` describes the first arguments.
 
@@ -38,6 +39,7 @@ def draft_with_fit(
             will run the recipe.
         explains: whether to fill in the workspace's `notes`, which resolves the recipe once per override.
         gpus: the number of GPUs that a new fit is for, together with `has_gpu`.
+        is_preview: whether the recipe is only shown, so that no server may be asked for weights.
 
     Raises:
         UserError: the recipe is invalid, or `--fit` conflicts with the recipe or with a setting.
@@ -45,16 +47,18 @@ def draft_with_fit(
     if recipe is None and not (overrides or asked or unset):
         return _reopen(resume(home))
     draft = start_draft(home, recipe, overrides or (), unset, asked)
-    resolution = resolve_draft(draft, has_gpu, gpus)
+    resolution = resolve_draft(draft, has_gpu, gpus, is_preview)
     workspace = build_workspace(resolution)
     is_new = draft.is_named or asked or resolution.draft.fit != draft.fit
     notes = [*describe_mixture(resolution), *describe_settings(resolution)] if explains else []
     return replace(workspace, fit_note=describe_fit(resolution) if is_new else "", notes=tuple(notes))
 
 
-def resolve_draft(draft: Draft, has_gpu: bool | None = None, gpus: int | None = None) -> Resolution:
+def resolve_draft(
+    draft: Draft, has_gpu: bool | None = None, gpus: int | None = None, is_preview: bool = False
+) -> Resolution:
     """Gather a draft's facts, and resolve its recipe. Arguments and errors are as for `draft_with_fit`."""
-    resolution = resolve(draft, gather_facts(draft, has_gpu, gpus))
+    resolution = resolve(draft, gather_facts(draft, has_gpu, gpus, is_preview))
     return replace(resolution, recipe=anchor_paths(resolution.recipe, draft.home, draft.before))
 
 

@@ -53,14 +53,19 @@ def _inspect_machines(recipe: Recipe, has_gpu: bool | None, gpus: int | None, ra
     return Machines(device, gpus, count_cores(), is_cluster, has_bf16=has_bf16)
 
 
-def find_raft_url(recipe: Recipe) -> str:
-    """Return the URL of RAFT's published weights if a recipe needs them, and otherwise ""."""
+def find_raft_url(recipe: Recipe, is_preview: bool) -> str:
+    """Return the URL of RAFT's published weights if the machines must be tested for them, or else "".
+
+    A preview sends no request for weights, and assumes that they can be downloaded unless it is offline.
+    """
     flow = recipe.curation.video.flow
     if recipe.sources.video is None or flow.kind != "raft" or flow.weights:
         return ""
+    from huggingface_hub import is_offline_mode
+
     from nextscale.jobs.curate.video.raft_weights import find_published_url
 
-    return find_published_url(flow)
+    return "" if is_preview and not is_offline_mode() else find_published_url(flow)
 
 
 def _survey_cluster(recipe: Recipe, raft_url: str) -> Machines:

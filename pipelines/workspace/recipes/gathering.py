@@ -62,7 +62,9 @@ def read_inputs(draft: Draft) -> Facts:
     )
 
 
-def gather_facts(draft: Draft, has_gpu: bool | None = None, gpus: int | None = None) -> Facts:
+def gather_facts(
+    draft: Draft, has_gpu: bool | None = None, gpus: int | None = None, is_preview: bool = False
+) -> Facts:
     """Return the facts of `read_inputs`, and those about the machines and the data that the draft needs.
 
     `draft_with_fit` describes the arguments.
@@ -73,7 +75,7 @@ def gather_facts(draft: Draft, has_gpu: bool | None = None, gpus: int | None = N
 
     def inspect(outline: Recipe) -> Machines:
         return find_machines(
-            outline, has_gpu, gpus, find_raft_url(outline) if list_video_rules(draft) else ""
+            outline, has_gpu, gpus, find_raft_url(outline, is_preview) if list_video_rules(draft) else ""
         )
 
     facts = read_inputs(draft)
@@ -86,7 +88,7 @@ def gather_facts(draft: Draft, has_gpu: bool | None = None, gpus: int | None = N
     if draft.needs_fit and find_asked_size(draft) != "off":
         outline = _validate_outline(draft, facts)
         return _measure_for_rules(draft, outline, facts.machines or inspect(outline), facts)
-    if gains_videos(draft) and find_raft_url(outline := _validate_outline(draft, facts)):
+    if gains_videos(draft) and find_raft_url(outline := _validate_outline(draft, facts), is_preview):
         facts = replace(facts, machines=inspect(outline))
     if may_need_more_views(draft):
         facts = replace(facts, images=estimate_source(_validate_outline(draft, facts), BASE_FAMILY))

@@ -297,3 +297,20 @@ def test_a_killed_publish_is_never_seen(tmp_path: Path) -> None:
     assert all("left" not in f.uri for f in storage.list_files(str(tmp_path)))
     storage.clear_unfinished(str(tmp_path))
     assert not list(tmp_path.glob(f"{storage.TEMPORARY_PREFIX}*"))
+
+
+@pytest.mark.parametrize("name", ["run[1]", "run?", "run*", "run[!a]", "run::1"])
+def test_a_name_is_never_a_pattern(root: str, name: str) -> None:
+    for folder in (name, "run1", f"{name}-2"):
+        for file in ("a[1]", "a1", "deep/b*", "deep/bb"):
+            storage.publish_bytes(f"{root}/{folder}/{file}", f"{folder}/{file}".encode())
+    before = {one.uri for one in storage.list_files(root)}
+    storage.move(f"{root}/{name}/a[1]", f"{root}/{name}/c[1]")
+    assert storage.read_bytes(f"{root}/{name}/c[1]") == f"{name}/a[1]".encode()
+    assert storage.read_bytes(f"{root}/{name}/a1") == f"{name}/a1".encode()
+    assert storage.list_folders(f"{root}/{name}") == ["deep"]
+
+    storage.remove(f"{root}/{name}")
+    others = {uri for uri in before if not uri.startswith(f"{root}/{name}/")}
+    assert {one.uri for one in storage.list_files(root)} == others
+    assert len(others) == 8

@@ -228,3 +228,13 @@ def test_without_grpo_the_last_stage_is_evaluated(draft):
 def test_only_a_family_that_another_source_can_replace_may_be_left_out(draft, families, optional):
     recipe = draft(families, "model.pretrained=null").recipe
     assert list(filter(recipe.may_leave_out, FAMILIES)) == optional
+
+
+def test_only_a_run_asks_the_server_of_raft(draft, monkeypatch):
+    asked = []
+    monkeypatch.setattr("huggingface_hub.is_offline_mode", lambda: False)
+    monkeypatch.setattr("nextscale.infra.files.torch_weights.can_get_weights", asked.append)
+    assert draft(["video"], is_preview=True).recipe.curation.video.flow.kind == "raft"
+    assert not asked
+    assert draft(["video"]).recipe.curation.video.flow.kind == "dis"
+    assert asked

@@ -238,7 +238,8 @@ def _run_on_ray[T](loop: Loop[T], task: T, team: Team, output: str, here: World)
     restarted = {"max_restarts": -1, "max_task_retries": -1}
     queue = Queue(actor_options={"num_cpus": 0, "scheduling_strategy": this_node, **restarted})
     # Ray Train's files go next to our checkpoints; it stores no checkpoints of its own.
-    filesystem, place = fsspec.core.url_to_fs(storage.join(output, "checkpoints"))
+    scheme, _, place = storage.absolute(storage.join(output, "checkpoints")).rpartition("://")
+    filesystem = fsspec.filesystem(scheme or "file")  # `url_to_fs` would split a name at `::`.
     run_config = RunConfig(
         name="ray-train",
         storage_path=place,

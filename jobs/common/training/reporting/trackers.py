@@ -156,8 +156,6 @@ class WeightsAndBiases:
     def __init__(self, output: str, settings: BaseModel | None = None) -> None:
         # By default, wandb waits for hours if the network is down. Unsent data stays on the disk.
         os.environ.setdefault("WANDB_FINISH_TIMEOUT", str(LAST_SECONDS))
-        if _is_offline():
-            os.environ.setdefault("WANDB_ERROR_REPORTING", "false")  # wandb sends these reports even offline.
         import wandb
 
         if not _is_offline() and not wandb.login(prompt=False):

@@ -94,6 +94,7 @@ class VlmServer:
         self.most_at_once = 0
         self._answer = answer
         self._key = key
+        self.headers: list[str] = []
         self._at_once = 0
         self._lock = threading.Lock()
         self._closing = threading.Event()
@@ -175,6 +176,7 @@ def _handler(server: VlmServer) -> type[BaseHTTPRequestHandler]:
 
         def do_POST(self) -> None:
             body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
+            server.headers.append(str(self.headers))
             answer = server.respond(self.path, self.headers.get("Authorization", ""), body)
             if isinstance(answer, Reset | Stall | Trickle):
                 self.close_connection = True
