@@ -21,6 +21,14 @@ def is_worker_without_gpu() -> bool:
     return ray.get_runtime_context().worker.mode == ray.WORKER_MODE and not ray.get_gpu_ids()
 
 
+def read_reserved_fraction() -> float:
+    """Return the fraction of a GPU that Ray has given this worker, or 1 unless it shares a GPU."""
+    ray = sys.modules.get("ray")
+    if ray is None or not ray.is_initialized() or ray.get_runtime_context().worker.mode != ray.WORKER_MODE:
+        return 1.0
+    return float(min(1.0, ray.get_runtime_context().get_assigned_resources().get("GPU", 1.0)))
+
+
 def hide_unreserved_gpus() -> None:
     """Hide all GPUs from this process and its children, if it is a Ray actor that has reserved no GPU.
 

@@ -9,7 +9,7 @@ from typing import Any
 
 import pyarrow as pa
 
-from nextscale.infra.job import JobSpec
+from nextscale.infra.job import JobSpec, Resources
 from nextscale.infra.outputs.catalogue import SOURCE_CHANGED, Counts
 from nextscale.infra.outputs.document import Document, format_id
 from nextscale.infra.outputs.manifest import FileEntry, Output, Receipt
@@ -98,7 +98,8 @@ def write(
         earlier=earlier,
         find_stored=find_stored,
     )
-    receipts = run_units(output, units, work, report, spec.resources, noun=noun)
+    # The stage's own resources may be those of its VLM, such as a single worker that holds the GPU.
+    receipts = run_units(output, units, work, report, Resources(stage=spec.resources.stage), noun=noun)
     changed = {source for receipt in receipts for source in receipt.metadata.get(SOURCE_CHANGED, ())}
     own = mark_changed(own, changed)
     names = {source: unit.name for unit in units for source in unit.payload.sources - changed}

@@ -21,7 +21,8 @@ from torch import nn
 from nextscale.infra.config.inference import PLAIN_INFERENCE, Inference
 from nextscale.infra.errors import UserError
 from nextscale.infra.hardware.freed_memory import release_freed_memory
-from nextscale.infra.hardware.gpu_reservation import is_worker_without_gpu
+from nextscale.infra.hardware.gpu_reservation import is_worker_without_gpu, read_reserved_fraction
+from nextscale.infra.hardware.gpu_sharing import SMALL_CARD_BYTES
 from nextscale.infra.hardware.out_of_memory import explain_out_of_memory, is_out_of_memory
 from nextscale.infra.job import JobSpec
 from nextscale.jobs.common.media.tensors import compute_dtype, computing_on
@@ -46,8 +47,6 @@ USABLE_FRACTION = 0.8
 
 GPU_BATCH = 64
 """The number of images that an encoder takes at once on a small card."""
-_SMALL_CARD_BYTES = 14 * 2**30
-"""The memory that default batch sizes are made for: a little less than CUDA offers of a 16 GB card."""
 MAX_CARD_FACTOR = 4
 """The most by which a large card multiplies a default batch size. A work unit seldom has more records."""
 
@@ -268,8 +267,13 @@ class Runner:
         """
         if not self.on_gpu:
             return 1
-        own = torch.cuda.mem_get_info(self.device)[1] * self.settings.gpus_per_worker
-        return min(MAX_CARD_FACTOR, round_down_batch(int(own / _SMALL_CARD_BYTES)))
+        return min(MAX_CARD_FACTOR, round_down_batch(int(self._own_bytes / SMALL_CARD_BYTES)))
+
+    @cached_property
+    def _own_bytes(self) -> float:
+        """The memory of this worker's fraction of its GPU."""
+        fraction = min(self.settings.gpus_per_worker, read_reserved_fraction())
+        return torch.cuda.mem_get_info(self.device)[1] * fraction
 
     def upload(self, batch: torch.Tensor) -> torch.Tensor:
         """Copy a batch to the device. The CPU goes on while a GPU still works on the batch before.
@@ -280,8 +284,7 @@ class Runner:
 
     def read_free_bytes(self) -> int:
         """Return the GPU memory that a batch may take now, within this worker's fraction of the GPU."""
-        own = torch.cuda.mem_get_info(self.device)[1] * self.settings.gpus_per_worker
-        free = min(count_free_bytes(self.device), own - torch.cuda.memory_allocated(self.device))
+        free = min(count_free_bytes(self.device), self._own_bytes - torch.cuda.memory_allocated(self.device))
         return max(0, int(USABLE_FRACTION * free))
 
     def over_images(self, images: Iterable[AnyImage], *networks: Network) -> list[list[Any]]:

@@ -17,6 +17,8 @@ from typing import Any
 import ray
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.hardware.gpu_sharing import count_workers_per_gpu
+from nextscale.infra.hardware.machines import local_gpus
 from nextscale.infra.job import Resources
 from nextscale.infra.launching.local_ray import capacity, ensure_ray, own_ray
 from nextscale.infra.launching.pool_access import call_pool, join_pool
@@ -60,7 +62,7 @@ def run_on_ray(
     """Run the pending units on Ray tasks or actors, and yield each unit with its receipt or error."""
     ensure_ray()
     if resources.gpus is None:
-        resources = resources.model_copy(update={"gpus": min(1.0, ray.cluster_resources().get("GPU", 0))})
+        resources = resources.model_copy(update={"gpus": _choose_gpu_fraction(resources, worker_bytes)})
     is_class = inspect.isclass(work)
     demand = _describe_demand(resources, is_class, worker_bytes)
     shared = ray.put((output, work, arguments) if is_class else work)
@@ -75,6 +77,18 @@ def run_on_ray(
 
     with waiting(), join_pool(demand.job):
         yield from _schedule(pending, demand, submit)
+
+
+def _choose_gpu_fraction(resources: Resources, worker_bytes: int) -> float:
+    """Return the GPUs of each worker of a stage that takes a GPU if there is one.
+
+    Workers share a GPU only on this process's own Ray, because Ray does not know the memory of other cards.
+    """
+    found = ray.cluster_resources()
+    if (gpus := found.get("GPU", 0)) < 1 or resources.workers or not (worker_bytes and own_ray()):
+        return float(min(1.0, gpus))
+    card_bytes = min((gpu.gib for gpu in local_gpus()), default=0) * 2**30
+    return 1 / count_workers_per_gpu(card_bytes, found["CPU"] / gpus, found["memory"] / gpus, worker_bytes)
 
 
 def _describe_demand(resources: Resources, is_class: bool, worker_bytes: int) -> Demand:
