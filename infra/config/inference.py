@@ -52,7 +52,10 @@ class Inference(Section):
     Null starts as many as fit on the GPUs or, on CPUs, one per core if memory allows.
     """
     gpus_per_worker: float = Field(default=1.0, gt=0, le=1)
-    """The number of GPUs per worker when the device is `cuda`. With a value below 1, workers share a GPU."""
+    """The number of GPUs per worker when the device is `cuda`. With a value below 1, workers share a GPU.
+
+    With `auto`, up to four workers share a large GPU of this machine.
+    """
 
     @property
     def wants_gpu(self) -> bool:

@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 
 import pytest
-from tests.jobs.common.runtime import gpu_workers
+from tests.jobs.common.runtime import gpu_workers, shared_gpu
 from tests.waiting import child_process, wait_for_process
 
 from nextscale.jobs.common.runtime.single_worker import LoneWorker
@@ -20,14 +20,18 @@ pytestmark = pytest.mark.integration
 
 @pytest.fixture(scope="module")
 def found(forked_python, tmp_path_factory):
-    """The findings of `gpu_workers.py`, which needs its own Ray because that of the tests has no GPUs."""
-    folder = tmp_path_factory.mktemp("gpus")
+    resources = {"CPU": 2, "GPU": gpu_workers.GPUS}
+    return run_on_own_ray(forked_python, gpu_workers, resources, tmp_path_factory.mktemp("gpus"))
+
+
+def run_on_own_ray(forked_python, module, resources, folder):
+    """Return the findings of a program, which needs its own Ray because that of the tests has no GPUs."""
     environment = {key: one for key, one in os.environ.items() if key != "CUDA_VISIBLE_DEVICES"} | {
-        "RAY_OVERRIDE_RESOURCES": json.dumps({"CPU": 2, "GPU": gpu_workers.GPUS}),
+        "RAY_OVERRIDE_RESOURCES": json.dumps(resources),
         # Some installed package also has a folder `tests`.
         "PYTHONPATH": os.pathsep.join(filter(None, [str(Path(__file__).parents[4]), *sys.path])),
     }
-    program = f"from {gpu_workers.__name__} import main; main({str(folder)!r})"
+    program = f"from {module.__name__} import main; main({str(folder)!r})"
     with child_process([forked_python, "-c", program], stop_signal=signal.SIGTERM, env=environment) as child:
         wait_for_process(child, "the stages on a Ray with GPUs")
     return json.loads((folder / "found.json").read_text())
@@ -61,6 +65,11 @@ def test_the_process_of_a_task_with_a_gpu_is_not_used_again(found):
 
 def test_the_actor_of_a_vlm_reward_reserves_the_spare_gpu(found):
     assert found["GPUs of actors"] == 2
+
+
+def test_small_models_share_a_large_gpu_unless_the_workers_are_set(forked_python, tmp_path):
+    fractions = run_on_own_ray(forked_python, shared_gpu, shared_gpu.RESOURCES, tmp_path)
+    assert fractions == {"small model": 0.25, "large model": 1, "one worker": 1}
 
 
 def test_a_worker_outside_ray_sees_no_gpu(monkeypatch):
