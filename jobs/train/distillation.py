@@ -6,10 +6,14 @@ a text that is read again is learnt by heart. Both raise the loss on other prose
 With a head W, the gradient of the cross-entropy for a hidden state is `q W - W[target]`, where q is the
 model's distribution. For the language model's distribution p as the target, it is `q W - p W`. The teacher
 computes the difference, `W[target] - p W`, with its own head, and `pack_loss` adds it to the gradient. That
-is exact while the text head is frozen. Rows that learn, such as those of the chat markers, still get the
-sampled tokens as their targets, and the difference is then only approximate.
+is exact while the text head is frozen.
 
-Shapes: T positions of a pack, P supervised positions, X those of the texts, V text ids, E hidden width.
+The rows of the chat markers may learn, so they are left out of W. Their part of the difference is added to
+the gradient of their logits instead. Otherwise a marker's row would learn to end a text wherever it was cut,
+while the hidden states would learn not to, and the two would pull against each other.
+
+Shapes: T positions of a pack, P supervised positions, X those of the texts, V text ids, E hidden width, R
+rows that learn, O = E + R offsets.
 """
 
 from __future__ import annotations
@@ -37,12 +41,25 @@ MAX_POSITIONS = 2**14
 class Teacher:
     """A frozen copy of the language model that a recipe starts from."""
 
-    def __init__(self, model: Model, weight: float, device: torch.device, dtype: torch.dtype) -> None:
-        """Load the language model. `weight` multiplies the loss weight of the texts' tokens."""
+    def __init__(
+        self,
+        model: Model,
+        weight: float,
+        device: torch.device,
+        dtype: torch.dtype,
+        trained_ids: Sequence[int] = (),
+    ) -> None:
+        """Load the language model.
+
+        Args:
+            weight: the factor for the loss weight of the texts' tokens.
+            trained_ids: the tokens whose rows of the student's head are trained separately.
+        """
         assert model.pretrained is not None
         with torch.random.fork_rng(devices=[]):
             loaded = load_language_model(model.pretrained, load_text(model.text_tokenizer))
         self._model, self._weight, self._device = loaded.to(device, dtype).eval(), weight, device
+        self._trained_R = torch.tensor(trained_ids, dtype=torch.int64, device=device)
 
     @torch.no_grad()
     def annotate(self, batches: Sequence[Batch]) -> list[PackedBatch]:
@@ -74,23 +91,27 @@ class Teacher:
         counts = [int((own != IGNORED).sum()) for own in targets]
         offsets = torch.split(self._compute_offsets(texts, torch.cat(targets)), counts)
         found = []
-        for packed, own, offsets_XE in zip(packs, places, offsets, strict=True):
+        for packed, own, offsets_XO in zip(packs, places, offsets, strict=True):
             weights_T, supervised_P = packed.weights_T.clone(), packed.supervised.places_P
             weights_T[own] *= self._weight
             rows_X = torch.searchsorted(supervised_P, own[packed.targets_T[own] != IGNORED])
-            offsets_PE = offsets_XE.new_zeros(len(supervised_P), offsets_XE.shape[1])
-            offsets_PE.index_copy_(0, copy_to_device(rows_X, self._device), offsets_XE)
-            found.append(replace(packed, weights_T=weights_T, offsets_PE=offsets_PE))
+            offsets_PO = offsets_XO.new_zeros(len(supervised_P), offsets_XO.shape[1])
+            offsets_PO.index_copy_(0, copy_to_device(rows_X, self._device), offsets_XO)
+            found.append(replace(packed, weights_T=weights_T, offsets_PO=offsets_PO))
         return found
 
     def _compute_offsets(self, texts: Sequence[Tensor], targets_T: Tensor) -> Tensor:
-        """Return `W[target] - p W` [X, E] at the positions of the joined texts that have a target."""
+        """Return the offsets [X, O] of the positions of the joined texts that have a target."""
         multiple, head_VE = how_to_compute(self._device)[1] or 1, self._model.lm_head.weight
         length = len(targets_T) + -len(targets_T) % multiple
         batch = pack([[TextPart(ids.numpy())] for ids in texts], self._model.config, length)
         places_X = (targets_T != IGNORED).nonzero()[:, 0]
         hidden_XE = self._model.hidden(batch.to(self._device))[copy_to_device(places_X, self._device)]
         chunks = torch.split(hidden_XE, count_chunk_positions(len(head_VE), self._device))
+        targets_X, trained_R = copy_to_device(targets_T[places_X], self._device), self._trained_R
         # A softmax of half precision computes in fp32 by itself.
-        expected_XE = torch.cat([(chunk @ head_VE.T).softmax(-1) @ head_VE for chunk in chunks])
-        return head_VE[copy_to_device(targets_T[places_X], self._device)].float() - expected_XE
+        distributions = ((chunk @ head_VE.T).softmax(-1) for chunk in chunks)
+        expected = [torch.cat([one @ head_VE, one[:, trained_R]], 1) for one in distributions]
+        sampled_XO = torch.cat([head_VE[targets_X].float(), targets_X[:, None] == trained_R], 1)
+        offsets_XE, offsets_XR = (sampled_XO - torch.cat(expected)).tensor_split([head_VE.shape[1]], 1)
+        return torch.cat([offsets_XE - offsets_XR @ head_VE[trained_R].float(), offsets_XR], 1)

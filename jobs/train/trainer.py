@@ -113,8 +113,8 @@ class StageTrainer:
             match_checkpoint(self.model, self._resumed)
         dtype = choose_training_dtype(world, self._resumed, stage.gpu_precision, stage.cpu_precision)
         self._engine = self._start_engine(dtype)
-        weight = task.settings.distillation
-        self._teacher = Teacher(task.settings.model, weight, world.device, dtype) if weight else None
+        weight, trained = task.settings.distillation, self.model.lm_head.trained_ids
+        self._teacher = Teacher(task.settings.model, weight, world.device, dtype, trained) if weight else None
 
         if self.model.model.pieces and is_compiler_on():
             world.log(COMPILING)

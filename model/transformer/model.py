@@ -1,7 +1,7 @@
 """Define the whole transformer: text and image inputs, the decoder, and one output head over both.
 
 Shapes: T positions of a pack, P supervised positions, I images, N tokens of an image, V codes, C width of a
-code's row, E hidden width, F input features, L layers, X experts.
+code's row, E hidden width, F input features, L layers, X experts, O distillation offsets.
 """
 
 from __future__ import annotations
@@ -97,8 +97,10 @@ class NextScaleTransformer(nn.Module):
         with in_loss():
             hidden_PE = self._hidden_as_in_generation(batch, batch.supervised.places_P, routings.append)
         report = self._cross_entropy(hidden_PE, batch)
-        if batch.offsets_PE is not None:
-            pull = (hidden_PE * batch.offsets_PE * batch.weights_T[batch.supervised.places_P, None]).sum()
+        if batch.offsets_PO is not None:
+            logits = [(hidden_PE @ row_E)[:, None] for _, row_E in self.lm_head.iter_rows()]
+            features_PO = torch.cat([hidden_PE, *logits], 1) if logits else hidden_PE
+            pull = (features_PO * batch.offsets_PO * batch.weights_T[batch.supervised.places_P, None]).sum()
             report = replace(report, loss_sum=report.loss_sum + (pull - pull.detach()))
         if not routings:
             return report

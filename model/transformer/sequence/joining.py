@@ -4,7 +4,7 @@ Documents never attend to one another, and the loss is a sum over positions. Joi
 and gradients only by rounding.
 
 Shapes: T positions, P supervised positions, I images, N tokens of an image, M positions of an image, E hidden
-width, L layers, X experts.
+width, L layers, X experts, O distillation offsets.
 """
 
 from __future__ import annotations
@@ -56,7 +56,7 @@ def join_packs(packs: Sequence[PackedBatch], end_id: int, multiple: int = 1) -> 
         weights_T=join([one.weights_T for one in packs], 0),
         images=_join_images(placed),
         spans=tuple((at + start, at + stop) for one, at in placed for start, stop in one.spans),
-        offsets_PE=_join_offsets(packs),
+        offsets_PO=_join_offsets(packs),
         pack_spans=tuple(pairwise(starts)),
     )
 
@@ -91,14 +91,14 @@ def _join_images(placed: Sequence[tuple[PackedBatch, int]]) -> tuple[ImageGroup,
 
 
 def _join_offsets(packs: Sequence[PackedBatch]) -> Tensor | None:
-    """Join the distillation offsets [P, E], with zeros for packs that have none."""
-    some_PE = next((one.offsets_PE for one in packs if one.offsets_PE is not None), None)
-    if some_PE is None:
+    """Join the distillation offsets [P, O], with zeros for packs that have none."""
+    some_PO = next((one.offsets_PO for one in packs if one.offsets_PO is not None), None)
+    if some_PO is None:
         return None
-    zero_1E = some_PE.new_zeros(1, some_PE.shape[1])
+    zero_1O = some_PO.new_zeros(1, some_PO.shape[1])
     return torch.cat(
         [
-            zero_1E.expand(len(one.supervised.places_P), -1) if one.offsets_PE is None else one.offsets_PE
+            zero_1O.expand(len(one.supervised.places_P), -1) if one.offsets_PO is None else one.offsets_PO
             for one in packs
         ]
     )

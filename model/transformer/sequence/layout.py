@@ -14,7 +14,7 @@ each pass of a predicted block is a step, so steps do not grow monotonically wit
 RoPE position of text, which an image advances by its number of scales plus two.
 
 Shapes: T positions of a pack, I images of one schedule, N tokens of an image, M positions of an image,
-P supervised positions, X those that predict text, C those that predict codes, E hidden width.
+P supervised positions, X those that predict text, C those that predict codes, O distillation offsets.
 """
 
 from __future__ import annotations
@@ -142,8 +142,11 @@ class PackedBatch:
     weights_T: Tensor
     images: tuple[ImageGroup, ...]
     spans: tuple[tuple[int, int], ...]
-    offsets_PE: Tensor | None = None
-    """Vectors to add to the loss's gradients of the supervised positions' hidden states, for distillation."""
+    offsets_PO: Tensor | None = None
+    """Vectors to add to the loss's gradients of the supervised positions' hidden states, for distillation.
+
+    A further column for each separately trained row of the text head belongs to that row's logit.
+    """
 
     @cached_property
     def supervised(self) -> SupervisedPositions:

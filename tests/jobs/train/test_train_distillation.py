@@ -53,9 +53,35 @@ def test_the_gradient_is_that_of_the_cross_entropy_with_the_teachers_distributio
     logarithms = student.logits(student.hidden(packed)[places]).log_softmax(-1)[:, : wanted.shape[1]]
     loss = student(pack(DOCUMENTS[:1], student.config)).loss_sum - WEIGHT * (wanted * logarithms).sum()
     torch.testing.assert_close(found, find_gradient(student, loss), atol=1e-5, rtol=1e-3)
-    sampled = student(replace(annotated, offsets_PE=None)).loss_sum
+    sampled = student(replace(annotated, offsets_PO=None)).loss_sum
     assert sampled == student(annotated).loss_sum
     assert not torch.allclose(found, find_gradient(student, sampled), atol=1e-2)
+
+
+def test_rows_that_learn_are_distilled_too(models, tmp_path):
+    start, student, plain_teacher = models
+    student.model.embed_tokens.requires_grad_(False)
+    student.train_rows([10, 3])
+    rows = [row for _, row in student.lm_head.iter_rows()]
+    for row in rows:
+        row.data += torch.randn_like(row)
+    name, ids = write_language_model(tmp_path), student.lm_head.trained_ids
+    teacher = Teacher(Model(pretrained=name), WEIGHT, torch.device("cpu"), torch.float32, ids)
+    packed = pack(DOCUMENTS[1:], student.config)
+    batches, places = [Batch(packed, ("text", "text"), 0)], packed.supervised.places_P
+
+    def differentiate(loss):
+        found = torch.autograd.grad(loss, [*rows, *student.model.layers.parameters()])
+        return torch.cat([one.flatten() for one in found])
+
+    wanted = start.lm_head(start.hidden(packed)[places]).softmax(-1).detach()
+    logarithms = student.logits(student.hidden(packed)[places]).log_softmax(-1)[:, : wanted.shape[1]]
+    exact = differentiate(-WEIGHT * (wanted * logarithms).sum())
+    (annotated,) = teacher.annotate(batches)
+    torch.testing.assert_close(differentiate(student(annotated).loss_sum), exact, atol=1e-4, rtol=1e-3)
+    (as_frozen,) = plain_teacher.annotate(batches)
+    as_frozen = replace(as_frozen, offsets_PO=torch.nn.functional.pad(as_frozen.offsets_PO, (0, len(ids))))
+    assert not torch.allclose(differentiate(student(as_frozen).loss_sum), exact, atol=1e-2)
 
 
 def test_a_pack_without_texts_is_unchanged(models):
@@ -75,9 +101,9 @@ def test_packs_that_share_a_pass_of_the_teacher_get_their_own_offsets(models, li
     found = teacher.annotate(batches)
     for batch, together in zip(batches, found, strict=True):
         (alone,) = teacher.annotate([batch])
-        torch.testing.assert_close(together.offsets_PE, alone.offsets_PE)
+        torch.testing.assert_close(together.offsets_PO, alone.offsets_PO)
         assert torch.equal(together.weights_T, alone.weights_T)
-    assert not torch.allclose(found[0].offsets_PE, found[2].offsets_PE)
+    assert not torch.allclose(found[0].offsets_PO, found[2].offsets_PO)
 
 
 def test_only_replay_texts_are_distilled(tmp_path):

@@ -37,7 +37,7 @@ def make_packs(config):
     """The second pack has distillation offsets, and the last is a spare one."""
     packs = [pack(documents, config, LENGTH, alpha=0.5) for documents in PACKS]
     shape = len(packs[1].supervised.places_P), config.hidden
-    packs[1] = replace(packs[1], offsets_PE=torch.randn(shape, generator=torch.Generator().manual_seed(0)))
+    packs[1] = replace(packs[1], offsets_PO=torch.randn(shape, generator=torch.Generator().manual_seed(0)))
     packs[-1] = replace(packs[-1], weights_T=torch.zeros(LENGTH))
     return packs
 
@@ -60,7 +60,7 @@ def test_joined_packs_have_the_reports_and_the_gradient_of_separate_ones(kind):
     torch.testing.assert_close(find_gradient(model, report.loss_sum), gradient, atol=1e-3, rtol=1e-4)
     # Negative controls: experts that are balanced over all packs together, and offsets in the wrong place.
     wrong = {"pack_spans": ((0, joined.spans[-1][1]),)} if kind == "experts" else {}
-    wrong = replace(joined, **wrong or {"offsets_PE": joined.offsets_PE.roll(1, 0)})
+    wrong = replace(joined, **wrong or {"offsets_PO": joined.offsets_PO.roll(1, 0)})
     assert not torch.allclose(find_gradient(model, model(wrong).loss_sum), gradient, atol=1e-2)
 
 
@@ -69,7 +69,7 @@ def train(model, world, zero_stage=None, after_first=lambda: None, **options):
     model, passes, results = copy.deepcopy(model), [], []
     engine = start_engine(model, world, zero_stage, 0.1, len(PACKS), **options)
     model.model.layers[0].register_forward_pre_hook(lambda *_: passes.append(len(results)))
-    packs = [replace(one, offsets_PE=None) for one in make_packs(model.config)]
+    packs = [replace(one, offsets_PO=None) for one in make_packs(model.config)]
     for step in range(3):
         reports, norm = engine.update(packs, 100.0, 1e-3)
         results.append([norm, *(float(one.loss_sum) for one in reports)])
