@@ -9,10 +9,10 @@ uses the chain, and every `run` starts a new one.
 from __future__ import annotations
 
 import json
-from contextlib import suppress
 from typing import NamedTuple
 
 from nextscale.infra.files import storage
+from nextscale.infra.files.caches import read_entry, write_entry
 
 
 class ChainLink(NamedTuple):
@@ -39,7 +39,7 @@ def read_chain(home: str, key: str, makers: str) -> list[ChainLink]:
 
 def write_chain(home: str, key: str, makers: str, links: list[ChainLink]) -> None:
     """Replace the cached list of an asset's per-drop outputs with `links`."""
-    storage.publish_bytes(_uri(home, key), json.dumps([makers, links]).encode())
+    write_entry(_uri(home, key), json.dumps([makers, links]).encode())
 
 
 def cut_chain(home: str, key: str, count: int) -> None:
@@ -50,10 +50,8 @@ def cut_chain(home: str, key: str, count: int) -> None:
 
 
 def _read(home: str, key: str) -> tuple[str, list[ChainLink]]:
-    with suppress(ValueError, TypeError):
-        makers, links = json.loads(storage.find_bytes(_uri(home, key)) or b"")
-        return makers, [ChainLink(*link) for link in links]
-    return "", []
+    makers, links = json.loads(read_entry(_uri(home, key)) or b'["", []]')
+    return makers, [ChainLink(*link) for link in links]
 
 
 def _uri(home: str, key: str) -> str:

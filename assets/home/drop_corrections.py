@@ -8,11 +8,11 @@ from __future__ import annotations
 
 import json
 from collections.abc import Mapping, Sequence
-from contextlib import suppress
 
 from nextscale.assets.home.corrections import read_corrections
 from nextscale.assets.job_asset import JobAsset
 from nextscale.infra.files import storage
+from nextscale.infra.files.caches import read_entry, write_entry
 from nextscale.jobs.curate.corrections.log import is_current_edition
 from nextscale.jobs.curate.corrections.scope import hash_drop_corrections
 
@@ -52,10 +52,8 @@ class DropCorrections:
         while self._unsaved:
             uri, name = self._unsaved.pop()
             entries = [*_read_entries(uri).items(), (name, self._known[uri, name])]
-            storage.publish_bytes(uri, json.dumps(entries[-_ENTRIES_PER_DROP:]).encode())
+            write_entry(uri, json.dumps(entries[-_ENTRIES_PER_DROP:]).encode())
 
 
 def _read_entries(uri: str) -> dict[str, str | None]:
-    with suppress(ValueError, TypeError):  # A damaged cache counts as empty.
-        return dict(json.loads(storage.find_bytes(uri) or b""))
-    return {}
+    return dict(json.loads(read_entry(uri) or b"[]"))

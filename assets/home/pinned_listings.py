@@ -1,6 +1,7 @@
 """Pin the listings of a project's sources, so that a run is not affected by later discoveries.
 
 Every discovery replaces a source's current listing, and with it the location of all outputs that are built
+from nextscale.infra.files.caches import read_entry, write_entry
 from it. Listings themselves are never changed, so a run only has to remember the ones that it started with.
 """
 
@@ -46,11 +47,11 @@ def pin_listings_once(project: Project, name: str) -> Project:
     """
     uri = storage.join(project.home, "cache/listings-1", f"{name}.json")
     families = project.recipe.sources.given()
-    stored = json.loads(storage.find_bytes(uri) or b"{}")
+    stored = json.loads(read_entry(uri) or b"{}")
     keys = {family: identify_listing(project.recipe, family) for family in families}
     if added := {key: _list_fingerprints(project, one) for one, key in keys.items() if key not in stored}:
         stored |= added
-        storage.publish_bytes(uri, json.dumps(stored).encode())
+        write_entry(uri, json.dumps(stored).encode())
     listings = {
         family: {
             drop: storage.join(project.home, raw_asset(family), drop, fingerprint)

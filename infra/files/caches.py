@@ -1,7 +1,12 @@
-"""Locate the user's cache folder, and keep small results there that are costly to compute again."""
+"""Read and write the entries of all caches, in a home or in the user's cache folder.
+
+An entry is a file that starts with the hex SHA-256 of its content. A truncated or altered entry counts as
+missing, so its result is computed again.
+"""
 
 from __future__ import annotations
 
+import hashlib
 import os
 from collections.abc import Callable
 from contextlib import suppress
@@ -10,6 +15,32 @@ from pathlib import Path
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 
+_CHECKSUM_BYTES = 64
+
+
+def add_checksum(content: bytes) -> bytes:
+    """Return the file of an entry with some content."""
+    return hashlib.sha256(content).hexdigest().encode() + content
+
+
+def write_entry(uri: str, content: bytes) -> None:
+    """Write an entry atomically."""
+    storage.publish_bytes(uri, add_checksum(content))
+
+
+def read_entry(uri: str, or_plain_json: bool = False) -> bytes | None:
+    """Return an entry's content, or None if the entry is missing or damaged.
+
+    Args:
+        or_plain_json: whether to return a JSON object without a checksum too, which the caller must validate.
+            Homes have such entries for paid queries and for downloads, which must not be repeated.
+    """
+    data = storage.find_bytes(uri) or b""
+    if or_plain_json and data.startswith(b"{"):
+        return data
+    content = data[_CHECKSUM_BYTES:]
+    return content if hashlib.sha256(content).hexdigest().encode() == data[:_CHECKSUM_BYTES] else None
+
 
 def find_cache_folder() -> Path:
     """Return nextscale's folder in the user's cache, which may not exist yet."""
@@ -17,16 +48,17 @@ def find_cache_folder() -> Path:
 
 
 def read_cached(name: str) -> str | None:
-    """Return the cached text at a relative path, or None if there is none."""
-    with suppress(OSError, ValueError):
-        return (find_cache_folder() / name).read_text()
+    """Return the text at a relative path in the user's cache, or None if it is missing or damaged."""
+    with suppress(OSError, UserError):
+        if (content := read_entry(str(find_cache_folder() / name))) is not None:
+            return content.decode()
     return None
 
 
 def write_cached(name: str, text: str) -> None:
     """Cache a text at a relative path, unless the disk is full or read-only."""
     with suppress(OSError, UserError):
-        storage.publish_bytes(str((find_cache_folder() / name).absolute()), text.encode())
+        write_entry(str(find_cache_folder() / name), text.encode())
 
 
 def recall_text(name: str, compute: Callable[[], str]) -> str:

@@ -24,6 +24,7 @@ from pydantic import ValidationError
 from nextscale.infra.config.section import Section
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
+from nextscale.infra.files.caches import read_entry, write_entry
 from nextscale.infra.files.full_disk import scratch_folder
 from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.formats import require_json_format
@@ -171,7 +172,8 @@ class _Store:
 
     def recall(self, query: Query) -> bool:
         if (uri := self.uri(query)) in self._stored:
-            data = require_json_format(storage.read_bytes(uri), _FORMAT, "the cached answer", uri)
+            stored = read_entry(uri, or_plain_json=True) or b""
+            data = require_json_format(stored, _FORMAT, "the cached answer", uri)
             with suppress(ValidationError):
                 self.answers[uri] = Answer.model_validate_json(data)
         return uri in self.answers
@@ -187,7 +189,7 @@ class _Store:
             raise UserError(what, self.folder, "Restore the first model, or pin an exact version in `model`")
         # Failures are not cached, because another server of the same model may answer.
         if answer.problem is None:
-            storage.publish_bytes(self.uri(query), answer.model_dump_json().encode())
+            write_entry(self.uri(query), answer.model_dump_json().encode())
         self.answers[self.uri(query)] = answer
         self.report.progress(len(self.answers), self.total, "answers")
 

@@ -12,6 +12,7 @@ from functools import partial
 from typing import Any
 
 from nextscale.infra.files import storage
+from nextscale.infra.files.caches import write_entry
 from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.manifest import Output, Receipt, digest
 from nextscale.jobs.common.fingerprints.places import as_compared
@@ -72,5 +73,5 @@ def _run_cached(
     if receipt.counts.errored or not is_reusable():  # A retry may succeed, so do not cache this result.
         return receipt
     pointer = Pointer(output=storage.way(place, output.uri), receipt=receipt)
-    storage.publish_bytes(place, pointer.model_dump_json().encode())
+    write_entry(place, pointer.model_dump_json().encode())
     return receipt

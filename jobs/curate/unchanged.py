@@ -15,9 +15,10 @@ from typing import Any, NamedTuple
 
 import pyarrow as pa
 import pyarrow.parquet as pq
-from pydantic import BaseModel, ValidationError
+from pydantic import BaseModel
 
 from nextscale.infra.files import storage
+from nextscale.infra.files.caches import read_entry, write_entry
 from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.manifest import Receipt, digest, find_manifest, read_table
 from nextscale.jobs.common.fingerprints.places import as_compared
@@ -109,7 +110,7 @@ class UnchangedFiles:
         index = _Index(
             takedowns=self._takedowns, bundles=usable, records=receipt.metadata.get(ROW_RANGES, [])
         )
-        storage.publish_bytes(_index_uri(self._folder, entry.sha256), index.model_dump_json().encode())
+        write_entry(_index_uri(self._folder, entry.sha256), index.model_dump_json().encode())
 
     def _respects_takedowns(self, rows: Rows) -> bool:
         if rows.takedowns == self._takedowns:
@@ -138,10 +139,7 @@ def _index_uri(folder: str, checksum: str) -> str:
 
 
 def _read_index(folder: str, checksum: str) -> _Index:
-    try:
-        return _Index.model_validate_json(storage.find_bytes(_index_uri(folder, checksum)) or b"{}")
-    except ValidationError:
-        return _Index()
+    return _Index.model_validate_json(read_entry(_index_uri(folder, checksum)) or b"{}")
 
 
 def _load_rows(folder: str, schema: pa.Schema, uri: str) -> dict[int, Rows]:

@@ -14,6 +14,9 @@ from nextscale.infra.errors import is_interrupt
 from nextscale.infra.launching.local_ray import own_ray
 from nextscale.infra.system.environment import clean_environment
 
+_last_environment: dict[str, str] = {}
+"""The environment variables at the end of this process's last run."""
+
 
 @contextmanager
 def protect_host_process() -> Iterator[None]:
@@ -26,6 +29,7 @@ def protect_host_process() -> Iterator[None]:
             work is left running.
     """
     with (
+        _renew_idle_workers(),
         _restore_signal_handlers(),
         _clean_environment(),
         _hide_event_loop(),
@@ -39,6 +43,20 @@ def protect_host_process() -> Iterator[None]:
                 raise
             _stop_own_ray()
             raise KeyboardInterrupt from None
+
+
+@contextmanager
+def _renew_idle_workers() -> Iterator[None]:
+    """End the child processes that wait since the last run, if a variable has changed since that run."""
+    from nextscale.jobs.common.runtime.child_units import IDLE_CHILDREN
+
+    if _last_environment and _last_environment != dict(os.environ):
+        IDLE_CHILDREN.take()
+    try:
+        yield
+    finally:
+        _last_environment.clear()
+        _last_environment.update(os.environ)
 
 
 def _stop_own_ray() -> None:

@@ -18,6 +18,7 @@ from typing import Any
 import cloudpickle
 
 from nextscale.infra.outputs.manifest import Output
+from nextscale.infra.system.processes import START_ATTEMPTS
 from nextscale.jobs.common.runtime.single_worker import LoneWorker, WorkerDiedError, wait_for_any
 from nextscale.jobs.common.runtime.unit_worker import (
     Outcome,
@@ -118,11 +119,15 @@ def _receive_outcome(worker: LoneWorker) -> Outcome | None:
 
 
 def _start_workers(count: int) -> list[LoneWorker]:
-    workers = [LoneWorker() for _ in range(count)]
-    for worker in workers:
-        if (printed := worker.why_dead()) is not None:
-            raise RuntimeError(f"a worker cannot start\n{printed}")
-    return workers
+    """Start workers, and replace any that die while they start, as when the machine is short of memory."""
+    workers: list[LoneWorker] = []
+    for _ in range(START_ATTEMPTS):
+        started = [LoneWorker() for _ in range(count - len(workers))]
+        deaths = {one: printed for one in started if (printed := one.why_dead()) is not None}
+        workers += [one for one in started if one not in deaths]
+        if not deaths:
+            return workers
+    raise RuntimeError(f"a worker cannot start\n{deaths.popitem()[1]}")
 
 
 def run_in_child(unit: Unit[Any], job: bytes) -> Outcome:

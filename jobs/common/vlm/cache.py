@@ -1,4 +1,4 @@
-"""Cache VLM answers across runs, as one JSON file per answer, named by a hash of all that determines it.
+"""Cache VLM answers across runs, as one entry per answer, named by a hash of all that determines it.
 
 A file also holds the model's raw output and the token counts. Only usable answers are stored, so a question
 with a refused or malformed answer is asked again next time. Two workers may write the same file: each write
@@ -11,18 +11,15 @@ from typing import Any
 
 from pydantic import BaseModel, ConfigDict, ValidationError
 
-from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
-from nextscale.infra.outputs.formats import NewerFormatError, require_json_format
+from nextscale.infra.files.caches import read_entry, write_entry
+from nextscale.infra.outputs.formats import require_json_format
 from nextscale.jobs.common.vlm.invalid_answers import find_fault
 from nextscale.jobs.common.vlm.question import A, Question, Reply
 from nextscale.jobs.common.vlm.request import Request
 
 _FORMAT = 1
 """The format version of the cache files. Version 1 is implied, and is not written into them."""
-
-_MAX_FILE_BYTES = 1 << 20
-"""The maximum size of a cache file, in bytes."""
 
 
 class _Entry(BaseModel):
@@ -46,18 +43,15 @@ def read_answer(folder: str | None, name: str, question: Question[A]) -> Reply[A
     Raises:
         UserError: a newer release wrote the file. Asking again would cost money and overwrite it.
     """
-    uri = _uri(folder, name) if folder else None
-    if uri is None or not storage.exists(uri):
+    if not folder:
         return None
+    uri = _uri(folder, name)
+    stored = read_entry(uri, or_plain_json=True) or b""
     try:
-        data = require_json_format(
-            storage.read_bytes(uri, _MAX_FILE_BYTES), _FORMAT, "the cached answer", uri
-        )
+        data = require_json_format(stored, _FORMAT, "the cached answer", uri)
         entry = _Entry.model_validate_json(data)
         answer = question.answer.model_validate(entry.answer)
-    except NewerFormatError:
-        raise
-    except ValidationError, UserError:
+    except ValidationError:
         return None
     return Reply(
         question.key,
@@ -85,7 +79,7 @@ def store_answer(folder: str | None, name: str, reply: Reply[A]) -> None:
         answer = reply.answer.model_dump(mode="json", by_alias=True)
         tokens = {"prompt_tokens": reply.prompt_tokens, "completion_tokens": reply.completion_tokens}
         entry = _Entry(answer=answer, raw=reply.raw, **tokens)
-        storage.publish_bytes(_uri(folder, name), entry.model_dump_json().encode())
+        write_entry(_uri(folder, name), entry.model_dump_json().encode())
 
 
 def remove_answer(folder: str | None, name: str) -> None:

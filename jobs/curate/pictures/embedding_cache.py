@@ -9,13 +9,13 @@ Shapes: N images, D width of an embedding.
 
 from __future__ import annotations
 
-import hashlib
 import io
 from collections.abc import Sequence
 
 import numpy as np
 
 from nextscale.infra.files import storage
+from nextscale.infra.files.caches import read_entry, write_entry
 from nextscale.infra.outputs.manifest import digest
 from nextscale.jobs.common.fingerprints.baseline import dump_compactly
 from nextscale.jobs.common.runtime.batch_runner import Runner
@@ -24,8 +24,6 @@ from nextscale.jobs.curate.pictures.embeddings import Halves
 
 _FORMAT = 1
 """The version of the cache entries. Increase it when a code change alters the embeddings of an encoder."""
-
-_CHECKSUM = 64
 
 
 class EmbeddingCache:
@@ -42,9 +40,8 @@ class EmbeddingCache:
 
     def read(self, rows: Sequence[Row]) -> Halves | None:
         """Read the cached embeddings [N, D] of these rows, or return None if missing or damaged."""
-        data = storage.find_bytes(self._uri(rows)) or b""
-        checksum, content = data[:_CHECKSUM], data[_CHECKSUM:]
-        return np.load(io.BytesIO(content)) if checksum == _checksum(content) else None
+        content = read_entry(self._uri(rows))
+        return np.load(io.BytesIO(content)) if content else None
 
     def store(self, rows: Sequence[Row], vectors_ND: Halves, planned: Sequence[Row]) -> None:
         """Write the embeddings of these rows to the cache atomically, with a checksum.
@@ -53,14 +50,10 @@ class EmbeddingCache:
         """
         file = io.BytesIO()
         np.save(file, vectors_ND)
-        storage.publish_bytes(self._uri(rows), _checksum(file.getvalue()) + file.getvalue())
+        write_entry(self._uri(rows), file.getvalue())
         if self._uri(planned) != self._uri(rows) and not self.may_have(planned):
             storage.publish_bytes(self._uri(planned), b"")
 
     def _uri(self, rows: Sequence[Row]) -> str:
         name = digest([*self._key, [(row["source"], row["sha256"]) for row in rows]])
         return storage.join(self._folder, "embeddings", name[:2], name)
-
-
-def _checksum(content: bytes) -> bytes:
-    return hashlib.sha256(content).hexdigest().encode()

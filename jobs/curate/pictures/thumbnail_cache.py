@@ -15,12 +15,11 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 
 from nextscale.infra.files import storage
+from nextscale.infra.files.caches import read_entry, write_entry
 from nextscale.infra.outputs.manifest import table_bytes
 
-_VERSION = f"1 {cv2.__version__} {np.__version__}".encode()
+_VERSION = f"1 {cv2.__version__} {np.__version__}\n".encode()
 """Raise the number if `embed_thumbnail` or `is_altered_copy` changes. A library's results may change too."""
-
-_CHECKSUM_BYTES = 32
 
 
 def hash_thumbnail(data: bytes) -> bytes:
@@ -56,18 +55,11 @@ class ThumbnailCache:
         """Replace the file if any result is new. Unused results are left out, which bounds its size."""
         if self._uri and self._has_new:
             columns = {"key": list(self._used), "result": list(self._used.values())}
-            content = table_bytes(pa.table(columns))
-            storage.publish_parts(self._uri, [_compute_checksum(content), content])
+            write_entry(self._uri, _VERSION + table_bytes(pa.table(columns)))
 
 
 def _read_results(uri: str) -> dict[bytes, bytes]:
-    data = memoryview(storage.find_bytes(uri) or b"")
-    checksum, content = data[:_CHECKSUM_BYTES], data[_CHECKSUM_BYTES:]
-    if checksum != _compute_checksum(content):
+    if not (content := read_entry(uri) or b"").startswith(_VERSION):
         return {}
-    table = pq.ParquetFile(pa.BufferReader(content)).read(use_threads=False)
+    table = pq.ParquetFile(pa.BufferReader(content[len(_VERSION) :])).read(use_threads=False)
     return dict(zip(table["key"].to_pylist(), table["result"].to_pylist(), strict=True))
-
-
-def _compute_checksum(content: bytes | memoryview) -> bytes:
-    return hashlib.sha256(_VERSION + hashlib.sha256(content).digest()).digest()

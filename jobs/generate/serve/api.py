@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Callable
 from dataclasses import replace
 from typing import Annotated, Any
 
-from fastapi import APIRouter, FastAPI, Form, Request
+from fastapi import APIRouter, Depends, FastAPI, Form, Request
 from fastapi.exceptions import RequestValidationError
 from fastapi.responses import JSONResponse, Response, StreamingResponse
 from starlette.exceptions import HTTPException
@@ -41,6 +41,8 @@ Json = dict[str, Any]
 
 _LOG = logging.getLogger(__name__)
 _routes = APIRouter()
+
+_FORMS = ("multipart/form-data", "application/x-www-form-urlencoded")
 
 _QUALITY = 95
 """The default compression quality of JPEG and WebP responses."""
@@ -80,7 +82,18 @@ def find_model(request: Request, name: str) -> Json:
     return models[name]
 
 
-@_routes.post("/images/generations")
+def _require_form(request: Request) -> None:
+    """Refuse a body that is no form. Validation would report its fields as missing."""
+    if not request.headers.get("content-type", "").lower().startswith(_FORMS):
+        raise UserError("must be multipart/form-data", "body", "Upload the image as the form's file `image`")
+
+
+def _refuse_form(request: Request) -> None:
+    if request.headers.get("content-type", "").lower().startswith(_FORMS):
+        raise UserError("must be JSON", "body", "Send it with Content-Type: application/json")
+
+
+@_routes.post("/images/generations", dependencies=[Depends(_refuse_form)])
 async def draw(request: Request, body: Drawing) -> Response:
     """Generate images from a text prompt."""
     return await _respond_with_images(
@@ -88,7 +101,7 @@ async def draw(request: Request, body: Drawing) -> Response:
     )
 
 
-@_routes.post("/images/edits")
+@_routes.post("/images/edits", dependencies=[Depends(_require_form)])
 async def edit(request: Request, body: Annotated[Editing, Form()]) -> Response:
     """Edit the uploaded images according to a prompt, optionally only within a mask."""
     prompt, mask = await to_thread(body._inputs)
@@ -109,7 +122,7 @@ async def _image_file(request: Request, name: str) -> Response:
     return Response(data, headers=headers, media_type=f"image/{name.rpartition('.')[2]}")
 
 
-@_routes.post("/chat/completions")
+@_routes.post("/chat/completions", dependencies=[Depends(_refuse_form)])
 async def chat(request: Request, body: Chat) -> Response:
     """Answer a chat with text, images or both, as selected by `modalities`."""
     order = body.order(await to_thread(body.turns))

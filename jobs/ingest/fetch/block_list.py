@@ -17,7 +17,8 @@ from functools import partial
 from pathlib import Path
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.files.caches import find_cache_folder
+from nextscale.infra.files.caches import find_cache_folder, read_entry, write_entry
+from nextscale.infra.files.checksums import checksum
 from nextscale.infra.files.full_disk import raise_if_disk_full
 from nextscale.infra.files.text import wide_encoding
 from nextscale.infra.outputs.manifest import digest
@@ -58,8 +59,10 @@ class BlockList:
             with (folder / "lock").open("w") as lock:
                 fcntl.flock(lock, fcntl.LOCK_EX)  # One worker builds the index, and the others wait.
                 index = folder / f"{_FORMAT}-{content_of(path)}.sqlite"
-                if not index.exists():
+                record = str(folder / "checksum")
+                if not index.exists() or read_entry(record) != checksum(index).encode():
                     _write_index(index, _entries(Path(path).expanduser(), parse))
+                    write_entry(record, checksum(index).encode())
                 self._index = sqlite3.connect(
                     f"{index.as_uri()}?immutable=1", uri=True, check_same_thread=False
                 )

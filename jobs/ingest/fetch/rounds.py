@@ -7,9 +7,10 @@ in.
 
 from __future__ import annotations
 
-from pydantic import BaseModel, ConfigDict
+from pydantic import BaseModel, ConfigDict, ValidationError
 
 from nextscale.infra.files import storage
+from nextscale.infra.files.caches import read_entry
 from nextscale.infra.outputs.formats import require_json_format
 from nextscale.infra.outputs.manifest import Receipt, digest
 from nextscale.jobs.common.fingerprints.baseline import omit_baseline
@@ -60,10 +61,11 @@ def pointer_uri(cache: str, asset: str, source: Source, shard: Shard) -> str:
 
 
 def read_pointer(uri: str) -> Pointer | None:
-    """Read the pointer to an earlier download. Return None if it, or any file that it lists, is missing."""
-    if not storage.exists(uri):
+    """Read the pointer to an earlier output. Return None if it is damaged, or if any file is missing."""
+    data = require_json_format(read_entry(uri, or_plain_json=True) or b"", _FORMAT, "the cache entry", uri)
+    try:
+        stored = Pointer.model_validate_json(data)
+    except ValidationError:
         return None
-    data = require_json_format(storage.read_bytes(uri), _FORMAT, "the cache entry", uri)
-    stored = Pointer.model_validate_json(data)
     pointer = stored.model_copy(update={"output": storage.follow(uri, stored.output)})
     return pointer if all(map(storage.exists, pointer.uris(""))) else None

@@ -16,6 +16,7 @@ import pyarrow as pa
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
+from nextscale.infra.files.caches import write_entry
 from nextscale.infra.files.checked_tars import open_checked_tar
 from nextscale.infra.files.full_disk import scratch_folder
 from nextscale.infra.files.storage import FileInfo
@@ -89,7 +90,7 @@ def fetch_shard(
     receipt = _publish(output, shard, rows, [*tars.files, *logs])
     if place and not has_changed_files(source, shard):
         text = Pointer(output=storage.way(place, output.uri), receipt=receipt).model_dump_json()
-        storage.publish_bytes(place, text.encode())
+        write_entry(place, text.encode())
     return receipt
 
 

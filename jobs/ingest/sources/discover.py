@@ -26,6 +26,8 @@ from collections.abc import Callable, Container, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property, lru_cache
 
+from pydantic import TypeAdapter, ValidationError
+
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import BASE_FAMILY, SOURCE_SPECS
 from nextscale.infra.files import storage
@@ -633,12 +635,18 @@ def _publish(
 
 
 def _read_current(uri: str) -> bytes:
-    return require_json_format(storage.find_bytes(uri) or b"{}", 1, "the list of drops", uri)
+    data = storage.find_bytes(uri)
+    return require_json_format(b"{}" if data is None else data, 1, "the list of drops", uri)
 
 
 def _read_fingerprints(home: str, family: Family, source: Source) -> dict[str, str]:
     """Return the fingerprint of each drop's listing as of the last discovery, keyed by drop name."""
-    return dict(json.loads(_read_current(_current_uri(home, family, source))))
+    uri = _current_uri(home, family, source)
+    try:
+        return TypeAdapter(dict[str, str]).validate_json(_read_current(uri))
+    except ValidationError as error:
+        fix = "Remove the file. The next run lists the source again, and reuses the finished outputs"
+        raise UserError("the list of drops is damaged", uri, fix) from error
 
 
 def _read_readers_version(home: str, family: Family, source: Source) -> int:

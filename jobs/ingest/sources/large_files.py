@@ -11,7 +11,6 @@ Arrow file, or a row group of a Parquet file. Each piece of a stream decodes and
 
 from __future__ import annotations
 
-import hashlib
 import json
 import re
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -26,6 +25,7 @@ from pydantic import BaseModel
 from nextscale import __version__
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
+from nextscale.infra.files.caches import read_entry, write_entry
 from nextscale.infra.files.storage import FileInfo
 from nextscale.infra.outputs.manifest import digest
 from nextscale.jobs.common.fingerprints.places import as_compared
@@ -159,19 +159,12 @@ def _recall_layout(cache: str, bundles: Bundles, read: Callable[[], _Layout]) ->
     if len(bundles.keys) != 1 or bundles.keys[0] is None:
         return read()
     uri = storage.join(cache, "pieces-1", f"{bundles.keys[0]:016x}.json")
-    # The first line is a checksum, because a damaged count would leave rows out of every piece.
-    checksum, _, data = (storage.find_bytes(uri) or b"").partition(b"\n")
-    if checksum == _compute_checksum(data):
+    if data := read_entry(uri):
         return _Layout.model_validate_json(data)
     layout = read()
     if not bundles.find_changed([0]):
-        data = layout.model_dump_json().encode()
-        storage.publish_bytes(uri, _compute_checksum(data) + b"\n" + data)
+        write_entry(uri, layout.model_dump_json().encode())
     return layout
-
-
-def _compute_checksum(data: bytes) -> bytes:
-    return hashlib.sha256(data).hexdigest().encode()
 
 
 def _read_layout(source: OneSource, file: FileInfo, max_bytes: int, splits_streams: bool) -> _Layout:

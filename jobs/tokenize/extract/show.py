@@ -18,6 +18,7 @@ from nextscale import __version__
 from nextscale.infra.config.inference import PLAIN_INFERENCE
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
+from nextscale.infra.files.caches import read_entry, write_entry
 from nextscale.infra.hardware.machines import count_cores
 from nextscale.infra.outputs.document import ImageSegment
 from nextscale.infra.outputs.manifest import Output, Receipt, digest, open_table
@@ -63,7 +64,7 @@ def decoded_back(
     report.picture("decoded_back", plan.output.picture("decoded_back", sheet))
     if note:
         way = storage.way(note, plan.output.uri)
-        storage.publish_bytes(note, json.dumps([way, _hash_sheet(sheet, psnr), psnr]).encode())
+        write_entry(note, json.dumps([way, _hash_sheet(sheet, psnr), psnr]).encode())
     return {"decoded_back": {"pictures": len(samples), "psnr": psnr}}
 
 
@@ -109,7 +110,7 @@ def _find_earlier(note: str) -> tuple[bytes, float] | None:
     preview is, so that a purge leaves no image behind.
     """
     with suppress(ValueError, TypeError, OSError, UserError):
-        way, checksum, psnr = json.loads(storage.find_bytes(note) or b"")
+        way, checksum, psnr = json.loads(read_entry(note) or b"")
         uri = Output(storage.follow(note, way)).pictures().get("decoded_back")
         if uri and _hash_sheet(sheet := storage.read_bytes(uri), psnr) == checksum:
             return sheet, psnr

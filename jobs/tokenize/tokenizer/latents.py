@@ -20,12 +20,11 @@ from safetensors.torch import load, save
 from torch import Tensor, nn
 
 from nextscale.infra.files import storage
+from nextscale.infra.files.caches import add_checksum, read_entry
 from nextscale.jobs.common.runtime.batch_runner import ON_CPU, Runner
 from nextscale.jobs.common.runtime.fp16_networks import computes_in_fp16
 from nextscale.jobs.tokenize.tokenizer.settings import GPU_LATENTS, LATENTS
 from nextscale.model.tokenizer import ImageTokenizer
-
-_CHECKSUM = 32
 
 
 def cache_latents(tokenizer: ImageTokenizer, cache: str | None, runner: Runner = ON_CPU) -> None:
@@ -116,15 +115,12 @@ def _download_pixels(images_BCHW: Tensor) -> Tensor:
 
 
 def _serialize_entry(latents: Tensor) -> bytes:
-    content = save({"latents": latents})
-    return hashlib.sha256(content).digest() + content
+    return add_checksum(save({"latents": latents}))
 
 
 def _read_entry(uri: str) -> Tensor | None:
     """Return the latents in a cache entry, or None if the entry is missing or damaged."""
-    data = storage.find_bytes(uri) or b""
-    checksum, content = data[:_CHECKSUM], data[_CHECKSUM:]
-    return load(content)["latents"] if checksum == hashlib.sha256(content).digest() else None
+    return load(content)["latents"] if (content := read_entry(uri)) else None
 
 
 def _digest(settings: object, tensors: Iterable[Tensor]) -> str:

@@ -24,6 +24,7 @@ from nextscale.infra.families import (
     Family,
 )
 from nextscale.infra.files import storage
+from nextscale.infra.files.caches import read_entry, write_entry
 from nextscale.infra.outputs.document import format_id
 from nextscale.infra.outputs.manifest import digest
 from nextscale.infra.system.terminal_text import printable
@@ -67,11 +68,11 @@ def read_correction_warnings(
     matched, uri = MatchedCorrections.of(workspace), storage.join(workspace.home, _CACHE)
     key = _hash_inputs(matched, wanted.keys() & families)
     with suppress(ValueError, TypeError, KeyError):  # The cache is missing, damaged or out of date.
-        return [printable(line) for line in json.loads(storage.find_bytes(uri) or b"")[key]]
+        return [printable(line) for line in json.loads(read_entry(uri) or b"")[key]]
     lines = list_warnings(matched, families)
     if save:
         with suppress(UserError):  # A full disk must not hide the warnings.
-            storage.publish_bytes(uri, json.dumps({key: lines}).encode())
+            write_entry(uri, json.dumps({key: lines}).encode())
     return lines
 
 

@@ -26,6 +26,10 @@ _BLOCK_ROWS = 32
 _CODEC = pa.Codec("zstd", 1)
 
 
+class _DamagedRowsError(UserError):
+    """A file of rows cannot be decoded. `where` is its URI."""
+
+
 def publish_rows(uri: str, groups: Iterable[Rows]) -> None:
     """Write groups of rows, of any size, to a file as compressed blocks with a table of offsets."""
     blocks: list[bytes] = []
@@ -47,11 +51,23 @@ def read_rows(wanted: Mapping[str, Ints], kind: np.dtype[Any], make: Callable[[s
     Args:
         wanted: the ascending row numbers to read, by the URI of each file.
         kind: the structured dtype of a row.
-        make: a function that publishes a file if it is missing.
+        make: a function that publishes a file if it is missing or damaged.
 
     Raises:
-        UserError: a file is damaged.
+        UserError: a file is still damaged after `make` has written it.
     """
+    rebuilt = set[str]()
+    while True:
+        try:
+            return _read_rows(wanted, kind, make)
+        except _DamagedRowsError as error:
+            if (uri := str(error.where)) in rebuilt:
+                raise
+            rebuilt.add(uri)
+            make(uri)
+
+
+def _read_rows(wanted: Mapping[str, Ints], kind: np.dtype[Any], make: Callable[[str], None]) -> Rows:
     store = next(iter(wanted))
     for uri, exists in zip(wanted, storage._concurrently(storage.exists, wanted, store), strict=True):
         if not exists:
@@ -73,9 +89,7 @@ def read_rows(wanted: Mapping[str, Ints], kind: np.dtype[Any], make: Callable[[s
                 raise ValueError("a block has no valid place")
             data = _CODEC.decompress(storage.read_range(uri, start, end - start), _BLOCK_ROWS * kind.itemsize)
         except (ValueError, OSError) as error:
-            raise UserError(
-                f"the index is damaged ({error})", uri, "Remove this file and run again"
-            ) from error
+            raise _DamagedRowsError(f"the index is damaged ({error})", uri, "Check the disk") from error
         return np.frombuffer(data, np.uint8).reshape(_BLOCK_ROWS, -1)[rows].tobytes()
 
     blocks = [block for some in storage._concurrently(blocks_of, wanted, store) for block in some]

@@ -32,6 +32,8 @@ import numpy as np
 import numpy.typing as npt
 
 from nextscale.infra.files import storage
+from nextscale.infra.files.caches import read_entry, write_entry
+from nextscale.infra.files.checksums import checksum
 from nextscale.infra.lazy import LazyMapping
 
 Words = npt.NDArray[np.uint64]
@@ -133,7 +135,8 @@ class Runs:
                 storage.tidy(str(part.folder))
             # Mark the run as finished last, so that a kill leaves no orphaned parts: the next search rebuilds
             # the parts and then removes them.
-            storage.publish_bytes(str(folder / _SIZES), json.dumps(sizes).encode())
+            files = {name: [size, storage.sha256(str(folder / name))] for name, size in sizes.items()}
+            write_entry(str(folder / _SIZES), json.dumps(files).encode())
         return Run(folder, drops, sizes)
 
     def _parts(self, drops: range) -> list[Arrays]:
@@ -149,11 +152,11 @@ class Runs:
 
 
 def _read_sizes(folder: Path) -> dict[str, int] | None:
-    """Return the size in bytes of each array of an index segment, or None if it is missing or incomplete."""
-    with suppress(FileNotFoundError, ValueError):
-        sizes: dict[str, int] = json.loads((folder / _SIZES).read_bytes())
-        if all((folder / name).stat().st_size == size for name, size in sizes.items()):
-            return sizes
+    """Return the size in bytes of each array of an index segment, or None if it is missing or damaged."""
+    files = json.loads(read_entry(str(folder / _SIZES)) or b"{}")
+    with suppress(FileNotFoundError):
+        if files and all(checksum(folder / name) == sha256 for name, (_, sha256) in files.items()):
+            return {name: size for name, (size, _) in files.items()}
     return None
 
 

@@ -14,6 +14,7 @@ from pydantic import NonNegativeInt, TypeAdapter
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
+from nextscale.infra.files.caches import add_checksum, read_entry
 from nextscale.jobs.ingest.sources.places import place_of
 from nextscale.jobs.ingest.sources.settings import Source
 from nextscale.jobs.ingest.sources.shards import Shard
@@ -32,7 +33,8 @@ def publish_offsets(shard: Shard, offsets: Offsets) -> None:
     """Store the offsets of a shard's tar, if the shard belongs to a home that can be written."""
     if shard.offsets_uri and offsets:
         with suppress(UserError):
-            storage.publish_if_changed(shard.offsets_uri, json.dumps(offsets, separators=(",", ":")).encode())
+            content = json.dumps(offsets, separators=(",", ":")).encode()
+            storage.publish_if_changed(shard.offsets_uri, add_checksum(content))
 
 
 def read_members(source: Source, shard: Shard, names: Collection[str]) -> Iterator[tuple[str, bytes]]:
@@ -45,7 +47,7 @@ def read_members(source: Source, shard: Shard, names: Collection[str]) -> Iterat
         return
     tar = shard.files[0].uri
     with suppress(UserError, OSError, KeyError, ValueError):
-        offsets = TypeAdapter(Offsets).validate_json(storage.find_bytes(shard.offsets_uri) or b"{}")
+        offsets = TypeAdapter(Offsets).validate_json(read_entry(shard.offsets_uri) or b"{}")
         runs: list[list[tuple[int, int, str]]] = []
         size = 0
         for start, end, name in sorted((*offsets[name.removeprefix(tar)], name) for name in names):
