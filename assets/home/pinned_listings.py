@@ -1,7 +1,6 @@
 """Pin the listings of a project's sources, so that a run is not affected by later discoveries.
 
 Every discovery replaces a source's current listing, and with it the location of all outputs that are built
-from nextscale.infra.files.caches import read_entry, write_entry
 from it. Listings themselves are never changed, so a run only has to remember the ones that it started with.
 """
 
@@ -13,6 +12,7 @@ from dataclasses import replace
 
 from nextscale.assets.home.project import Project
 from nextscale.infra.files import storage
+from nextscale.infra.files.caches import read_entry, write_entry
 from nextscale.infra.outputs.document import Family
 from nextscale.jobs.ingest.sources.discover import identify_listing, raw_asset
 

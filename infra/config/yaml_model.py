@@ -139,6 +139,22 @@ def _refuse_bad_keys(node: yaml.Node | None, path: str) -> None:
         _refuse_bad_keys(value, path)
 
 
+def refuse_empty_values(text: str, path: str) -> None:
+    """Raise a `UserError` if a key has no value, as when all lines of its section are comments.
+
+    YAML reads such a key as null, which would switch the section off.
+    """
+    pending = [_parse(text, path)[0]]
+    while pending:
+        if not isinstance(node := pending.pop(), yaml.MappingNode):
+            continue
+        for key, value in node.value:
+            if value.tag.endswith(":null") and not value.value:
+                fix = f"Remove the line, or write `{key.value}: null` to switch it off"
+                raise UserError(f"{key.value!r} has no value", f"{path}:{key.start_mark.line + 1}", fix)
+            pending.append(value)
+
+
 def _read(path: str) -> str:
     try:
         with io.BytesIO(held) if (held := held_files.FILES.get(path)) else open(path, "rb") as file:

@@ -23,8 +23,6 @@ from typing import Any, NamedTuple
 
 import ray
 
-from nextscale.infra.system.processes import START_ATTEMPTS
-
 IDLE_SECONDS = 300.0
 """The number of seconds that idle local workers wait for the next stage before they exit to free memory."""
 
@@ -112,7 +110,6 @@ class _Job:
     units: int = 0
     workers: dict[str, _Worker] = field(default_factory=dict)
     error: str = ""
-    failed_starts: int = 0
     silent_rounds: int = 0
 
     @property
@@ -258,13 +255,8 @@ class WorkerPool:
             except ray.exceptions.RayError as error:
                 ray.kill(worker.actor)
                 if job := self._jobs.get(worker.demand.job):
-                    # Until the job has an error, `_lend` starts another worker.
-                    job.failed_starts += 1
-                    if job.failed_starts >= START_ATTEMPTS * max(1, min(job.units, job.demand.limit)):
-                        job.error = str(error)
+                    job.error = str(error)
             else:
-                if job := self._jobs.get(worker.demand.job):
-                    job.failed_starts = 0
                 worker.idle_since = time.monotonic()
                 self._idle.append(worker)
         return bool(ready)

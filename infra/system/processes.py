@@ -22,9 +22,6 @@ from nextscale.infra.system.terminal_text import printable
 GRACE_SECONDS = 15
 """The time in seconds that processes get to exit after a request to stop, before they are killed."""
 
-START_ATTEMPTS = 3
-"""The number of times that a worker is started before its death counts as a fault of the installation."""
-
 _PR_SET_CHILD_SUBREAPER = 36  # <linux/prctl.h>
 
 

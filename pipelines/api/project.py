@@ -157,6 +157,7 @@ class Project:
                 asked=self._fit,
                 unset=self._unset,
                 explains=True,
+                follows_file=True,
             )
         request = RunRequest(
             select=_join_selection(select),
@@ -213,7 +214,13 @@ class Project:
         from nextscale.pipelines.workspace.recipes.recipe_report import write_short_recipe
 
         workspace = draft_with_fit(
-            self.home, self._recipe, self._overrides, self._fit, unset=self._unset, is_preview=True
+            self.home,
+            self._recipe,
+            self._overrides,
+            self._fit,
+            unset=self._unset,
+            is_preview=True,
+            follows_file=True,
         )
         write_short_recipe(workspace, Path(path))
 

@@ -251,6 +251,7 @@ def _draft_workspace(
         unset=unset,
         explains=True,
         is_preview=True,
+        follows_file=True,
     )
     workspace, warnings = read(settings), []
     if folder := _missing_example_folder(recipe, workspace.recipe):

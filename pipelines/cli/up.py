@@ -184,7 +184,9 @@ def _environment(home: str, folder: Path, recipe: str | None, settings: list[str
     from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 
     new = not storage.exists(storage.join(home, CURRENT))
-    workspace = draft_with_fit(home, recipe or ("demo" if new else None), settings or (), explains=True)
+    workspace = draft_with_fit(
+        home, recipe or ("demo" if new else None), settings or (), explains=True, follows_file=True
+    )
     workspace.keep_recipe()
     for line in (*workspace.fit_note.splitlines(), *workspace.notes):
         print(line, file=sys.stderr)

@@ -93,7 +93,7 @@ def details(whole):
 
 def test_the_run_prints_its_mixture_and_what_the_vlm_left_out(whole, details):
     home, done, questions = whole
-    assert "mixture: 45% t2i, 5% understanding, 25% edit, 15% subject, 10% video;" in done.stderr
+    assert "mixture: t2i, understanding, edit, subject, video, in shares" in done.stderr
     assert "the VLM left out 9 images" in details
     assert "the VLM left out 2 clips" in details
     assert done.stderr.count("as the model will see it") == 2  # The stages have different levels.

@@ -24,7 +24,7 @@ from nextscale.jobs.common.recipe.fit_section import RecipeChoice
 from nextscale.jobs.common.recipe.merge import Setting
 
 FILE = "recipes/layers.json"
-FORMAT = 3
+FORMAT = 4
 _MAX_BYTES = 64_000_000
 
 
@@ -73,6 +73,12 @@ class Layers(BaseModel, frozen=True, extra="forbid"):
     file: RecipeFile
     choice: Choice | None = Field(default=None, exclude_if=is_none)
     """The choice that has led to `file`, if the user has named a file with `fit.choose`."""
+    own_file: RecipeFile | None = Field(default=None, exclude_if=is_none)
+    """The file that the user has named, whose later edits a run applies.
+
+    Its path is relative to the home's parent folder if it lies there, so that a copy of a project follows its
+    own copy of the file.
+    """
     recommendations: Recommendations | None = None
     fit: Fit | None = None
     """The part of the fit that was chosen once, for the machine and the images."""

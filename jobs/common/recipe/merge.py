@@ -7,7 +7,7 @@ are pure, and work on values before validation, in which numbers may still be te
 from __future__ import annotations
 
 import json
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property, lru_cache
 from typing import Any, Literal, Self
@@ -31,6 +31,20 @@ _REPLACED_BY = {"model.pretrained": ("model.preset", "model.sizes")}
 """The keys that lose their earlier values when another key is set, because the two exclude each other."""
 
 
+class Override(str):
+    """A `dotted.key=value` text that the user has not typed, with a description of where it came from."""
+
+    origin: str = SET
+
+    @classmethod
+    def of(cls, texts: Iterable[str], origin: str) -> list[str]:
+        """Attach an origin to each text."""
+        overrides = [cls(text) for text in texts]
+        for one in overrides:
+            one.origin = origin
+        return [*overrides]
+
+
 class Setting(BaseModel, frozen=True, extra="forbid"):
     """A value for a dotted key, as the text that `--set` takes, and a description of where it came from."""
 
@@ -42,7 +56,7 @@ class Setting(BaseModel, frozen=True, extra="forbid"):
     def parse(cls, override: str) -> Self:
         """Parse `dotted.key=value`, or raise a `UserError` if the text has another form."""
         key, text = _split(override)
-        return cls(key=key, text=text)
+        return cls(key=key, text=text, origin=override.origin if isinstance(override, Override) else SET)
 
     @property
     def value(self) -> Any:

@@ -18,7 +18,6 @@ from typing import Any
 import cloudpickle
 
 from nextscale.infra.outputs.manifest import Output
-from nextscale.infra.system.processes import START_ATTEMPTS
 from nextscale.jobs.common.runtime.single_worker import LoneWorker, WorkerDiedError, wait_for_any
 from nextscale.jobs.common.runtime.unit_worker import (
     Outcome,
@@ -31,6 +30,9 @@ from nextscale.jobs.common.runtime.unit_worker import (
 )
 
 _IDLE_SECONDS = 300.0
+
+_START_ATTEMPTS = 3
+"""The number of times that a worker is started before its death counts as a fault of the installation."""
 
 _ACTORS: list[StageActor] = []
 """The state of this process while it is the worker of a stage that loads something, such as a model."""
@@ -121,7 +123,7 @@ def _receive_outcome(worker: LoneWorker) -> Outcome | None:
 def _start_workers(count: int) -> list[LoneWorker]:
     """Start workers, and replace any that die while they start, as when the machine is short of memory."""
     workers: list[LoneWorker] = []
-    for _ in range(START_ATTEMPTS):
+    for _ in range(_START_ATTEMPTS):
         started = [LoneWorker() for _ in range(count - len(workers))]
         deaths = {one: printed for one in started if (printed := one.why_dead()) is not None}
         workers += [one for one in started if one not in deaths]

@@ -148,9 +148,12 @@ def apply_folder(
     """
     require_family(family)
     if folder is not None:
+        from nextscale.jobs.common.recipe.merge import Override
         from nextscale.pipelines.cli.arguments.run_folder import plan_folder_run
 
-        return plan_folder_run(folder, family, recipe, home, settings or [])
+        own = settings or []
+        recipe, every = plan_folder_run(folder, family, recipe, home, own)
+        return recipe, [*Override.of(every[: len(every) - len(own)], f"the folder {folder}"), *own]
     if family:
         raise UserError(
             "needs a folder", "--family", f"Name one, as in: nextscale run ./data --family {family}"

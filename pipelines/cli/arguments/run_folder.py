@@ -48,8 +48,8 @@ def plan_folder_run(
 ) -> tuple[str | None, list[str]]:
     """Print to stderr what a folder holds, and return the recipe and all settings of the run on it.
 
-    The other arguments are the user's options, which win. The recipe is None if the home's own continues.
-    Nothing is written.
+    The other arguments are the user's options, which win: the settings end with `overrides`. The recipe is
+    None if the home's own continues. Nothing is written.
 
     Raises:
         UserError: the URI is not a folder, or the folder holds no usable data.

@@ -19,6 +19,7 @@ from nextscale.pipelines.pages.common.home_models import find_home_model
 from nextscale.pipelines.workspace.home import Workspace, resume
 from nextscale.pipelines.workspace.models.comparison import format_yaml
 from nextscale.pipelines.workspace.models.retrain import overrides_of
+from nextscale.pipelines.workspace.recipes.drafting import find_edited_file
 from nextscale.pipelines.workspace.run_request import (
     ADOPTION_FLAGS,
     RunRequest,
@@ -119,6 +120,8 @@ def _list_training_options(workspace: Workspace, entry: QueueEntry) -> list[str]
         raise UserError(f"its recipe has no stage {entry.target}", fix="Launch it again")
     if entry.given.start_from:  # A path must not pass for a model of the home.
         find_home_model(workspace, entry.given.start_from)
-    earlier = [f"--recipe={entry.recipe}"] * (recipe_id(recipe) != recipe_id(workspace.recipe))
+    # Without --recipe, the run would apply edits of the user's file, which the preview has not shown.
+    is_edited = find_edited_file(workspace.home, workspace.find_layers()) is not None
+    earlier = [f"--recipe={entry.recipe}"] * (is_edited or recipe_id(recipe) != recipe_id(workspace.recipe))
     overrides = [f"--set={one}" for one in overrides_of(recipe, entry.target, entry.given.to_dict())]
     return [*earlier, *overrides, *entry.build_request(recipe).format_options()]

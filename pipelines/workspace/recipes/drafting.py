@@ -15,6 +15,7 @@ from pathlib import Path
 
 from nextscale.assets.home.history.fit import Fit
 from nextscale.assets.home.history.layers import (
+    FORMAT,
     Choice,
     HomeLayers,
     Layers,
@@ -45,7 +46,11 @@ from nextscale.jobs.common.recipe.merge import (
 )
 from nextscale.pipelines.workspace.home import Workspace, _find_stored, resume
 from nextscale.pipelines.workspace.recipes.anchoring import find_anchors
-from nextscale.pipelines.workspace.recipes.file_settings import list_contested_settings, list_file_settings
+from nextscale.pipelines.workspace.recipes.file_settings import (
+    list_contested_settings,
+    list_file_settings,
+    merge_edited_file,
+)
 from nextscale.pipelines.workspace.recipes.fit_rules import ASKED
 from nextscale.pipelines.workspace.recipes.layer_matching import match_recipe
 from nextscale.pipelines.workspace.recipes.recipe_choice import list_candidates
@@ -82,6 +87,7 @@ def start_draft(
     overrides: Sequence[str] = (),
     unset: Sequence[str] = (),
     asked: str | None = None,
+    follows_file: bool = False,
 ) -> Draft:
     """Collect the layers of a recipe, and the settings of the present command.
 
@@ -94,11 +100,16 @@ def start_draft(
         overrides: `dotted.key=value` settings.
         unset: the dotted keys whose earlier settings are taken back.
         asked: the value of `--fit`, with which a new fit replaces the stored one.
+        follows_file: whether to apply the edits of the user's file that the home runs, if no recipe is named.
 
     Raises:
         UserError: there is no such recipe, or an override is malformed.
     """
     place, given = resolve_home(home), [Setting.parse(one) for one in overrides]
+    if empty := next((one for one in given if not one.text.strip()), None):
+        raise UserError(
+            f"{empty.key} has no value", empty.origin, f'Write {empty.key}=null, or "" for no text'
+        )
     stored = resume(home) if recipe is None else _find_stored(place)
     known = read_layers(place) or HomeLayers()
     archived = _find_archived(stored, recipe) if stored and recipe else None
@@ -110,6 +121,7 @@ def start_draft(
         assert stored is not None
         draft = _restore(stored, known)
         draft = _move_to(draft, archived, f"the recipe {recipe}") if archived else draft
+        draft = _apply_file_edits(draft) if follows_file and recipe is None else draft
         for key in unset:
             draft = draft.with_layers(settings=_take_back(draft.layers.settings, key, stored.recipe))
     draft = _keep_schedule(add_settings(draft, given))
@@ -136,7 +148,9 @@ def record_layers(draft: Draft, recipe: Recipe) -> HomeLayers:
         return known
     previous = known.find_layers(recipe_id(draft.before)) if draft.before else None
     choices = known.choices | ({choice.key: choice} if choice else {})
-    return known.model_copy(update={"current": layers, "previous": previous, "choices": choices})
+    return known.model_copy(
+        update={"format": FORMAT, "current": layers, "previous": previous, "choices": choices}
+    )
 
 
 def _keep_schedule(draft: Draft) -> Draft:
@@ -193,13 +207,44 @@ def _start_from_file(
     file = known.shipped.get(shipped) or (read_installed(path) if shipped else read_recipe_file(path, known))
     if base := find_whole_include(file.text, file.path):
         draft = _start_from_file(home, base, before, known, given)
-        return replace(draft, given=list_file_settings(file, draft.written), user_file=path)
+        return _name_own_file(replace(draft, given=list_file_settings(file, draft.written)), file)
     draft = Draft(
         home, Layers(file=file), before=before, known=known, home_file=read_home_file(home), is_named=True
     )
     if shipped:
         return open_choice(draft.with_known(shipped={shipped: file} | known.shipped))
-    return open_choice(replace(draft, given=list_contested_settings(draft), user_file=path))
+    return open_choice(_name_own_file(replace(draft, given=list_contested_settings(draft)), file))
+
+
+def _name_own_file(draft: Draft, file: RecipeFile) -> Draft:
+    """Record in a draft that the user has named a file."""
+    path = storage.absolute(file.path).removeprefix(f"{os.path.dirname(draft.home)}/")
+    is_stored = storage.absolute(file.path).startswith(f"{draft.home}/")
+    own = None if is_stored else RecipeFile(path=path, text=file.text)
+    return replace(draft, user_file=file.path).with_layers(own_file=own)
+
+
+def find_edited_file(home: str, layers: Layers | None) -> str | None:
+    """Return the path of the user's file that a home runs, if it exists and its text has changed since."""
+    if layers is None or (own := layers.own_file) is None:
+        return None
+    path = os.path.join(os.path.dirname(home), own.path)
+    return path if os.path.isfile(path) and yaml_model._read(path) != own.text else None
+
+
+def _apply_file_edits(draft: Draft) -> Draft:
+    """Read the user's file again if it was edited. Earlier settings stay, except where the edit sets a value.
+
+    The file's values count as earlier settings, so they make no plug-in trusted: a home may name any path.
+    """
+    if not ((own := draft.layers.own_file) and (path := find_edited_file(draft.home, draft.layers))):
+        return draft
+    fresh = _start_from_file(draft.home, path, draft.before, draft.known, ())
+    settings = merge_edited_file(
+        own, RecipeFile(path=path, text=yaml_model._read(path)), draft.layers.settings
+    )
+    fresh = fresh.with_layers(settings=[*fresh.given, *settings])
+    return replace(fresh, given=(), anchors=draft.anchors, is_named=False)
 
 
 def open_choice(draft: Draft) -> Draft:
@@ -234,9 +279,10 @@ def read_recipe_file(path: str, known: HomeLayers | None = None) -> RecipeFile:
         known: a home's layers. If the home runs this file, the recipes that it has included are kept.
 
     Raises:
-        UserError: the file cannot be read, or its `include` is invalid.
+        UserError: the file cannot be read, a key has no value, or its `include` is invalid.
     """
     text, current = yaml_model._read(path), known.current if known else None
+    yaml_model.refuse_empty_values(text, path)
     kept = current.file.included if current and current.file.path == storage.absolute(path) else None
     included = read_included(text, path, kept)
     return RecipeFile(path=path, text=text, included=included)

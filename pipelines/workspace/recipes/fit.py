@@ -8,7 +8,7 @@ from dataclasses import replace
 from nextscale.infra.notices import warn
 from nextscale.pipelines.workspace.home import Workspace, resume
 from nextscale.pipelines.workspace.recipes.anchoring import anchor_paths
-from nextscale.pipelines.workspace.recipes.drafting import record_layers, start_draft
+from nextscale.pipelines.workspace.recipes.drafting import find_edited_file, record_layers, start_draft
 from nextscale.pipelines.workspace.recipes.fit_messages import describe_fit, describe_mixture
 from nextscale.pipelines.workspace.recipes.gathering import gather_facts
 from nextscale.pipelines.workspace.recipes.plugin_trust import trust_named_plugins
@@ -28,8 +28,9 @@ def draft_with_fit(
     explains: bool = False,
     gpus: int | None = None,
     is_preview: bool = False,
+    follows_file: bool = False,
 ) -> Workspace:
-    """Load a recipe with all its layers, without storing it. `start_draft` describes the first arguments.
+    """Load a recipe with all its layers, without storing it. `start_draft` describes the other arguments.
 
     The home's stored fit is used, and a new home gets a new fit. If that fit is for a cluster that cannot be
     inspected, the workspace has a `fit_problem`, and refuses to store its recipe.
@@ -45,8 +46,10 @@ def draft_with_fit(
         UserError: the recipe is invalid, or `--fit` conflicts with the recipe or with a setting.
     """
     if recipe is None and not (overrides or asked or unset):
-        return _reopen(resume(home))
-    draft = start_draft(home, recipe, overrides or (), unset, asked)
+        stored = resume(home)
+        if not (follows_file and find_edited_file(stored.home, stored.find_layers())):
+            return _reopen(stored)
+    draft = start_draft(home, recipe, overrides or (), unset, asked, follows_file)
     resolution = resolve_draft(draft, has_gpu, gpus, is_preview)
     workspace = build_workspace(resolution)
     is_new = draft.is_named or asked or resolution.draft.fit != draft.fit

@@ -45,7 +45,10 @@ def describe_fit(resolution: Resolution) -> str:
 
 
 def describe_mixture(resolution: Resolution) -> list[str]:
-    """Return lines with the token shares of the last stage, and with what a recipe without `t2i` omits."""
+    """Return lines with the last stage's families, and with what a recipe without `t2i` omits.
+
+    The shares of the tokens are named only if they are known before the data is packed.
+    """
     draft, recipe = resolution.draft, resolution.recipe
     if not (draft.fit_section.mixture and recipe.stages):
         return []
@@ -53,7 +56,7 @@ def describe_mixture(resolution: Resolution) -> list[str]:
     total = sum(stage.mixture.values())
     shares = ", ".join(f"{stage.mixture[one] / total:.0%} {one}" for one in stage.portions)
     if stage.readings and stage.readings.rebalance and len(stage.portions) > 1:
-        shares += "; a family with little data gets less"
+        shares = f"{', '.join(stage.portions)}, in shares that also follow the amount of each family's data"
     lines = [f"mixture: {shares}. To change a weight: --set stages.{name}.mixture.FAMILY=NUMBER"]
     if texts := recipe.replay_texts:
         lines.append(

@@ -39,7 +39,7 @@ def trust_named_plugins(draft: Draft, recipe: Recipe) -> None:
 
 def _is_from_user(draft: Draft, origin: Origin) -> bool:
     """Return whether a value comes from the present command, or from a file of the user that it names."""
-    if origin.layer.is_new or draft.user_file != draft.layers.file.path:
+    if origin.layer.is_new or not draft.is_named or draft.user_file != draft.layers.file.path:
         return origin.layer.is_new
     if origin.layer.name != "fit" or origin.setting is None:
         return origin.layer.name in ("file", "default", "derived")

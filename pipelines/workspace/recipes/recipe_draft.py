@@ -79,7 +79,7 @@ class Draft:
     is_named: bool = False
     """Whether the command names the recipe, so that the draft starts from its file."""
     user_file: str | None = None
-    """The path of the user's own file, if the command names one."""
+    """The path of the user's own file, if the command names one or applies its edits."""
 
     def with_layers(self, **changes: Any) -> Draft:
         """Return the draft with some fields of its `layers` replaced."""

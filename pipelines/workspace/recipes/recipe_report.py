@@ -58,7 +58,8 @@ def explain_recipe(
     if recipe is None and not was_begun(home):
         fix = "Name a recipe, such as: nextscale recipe --recipe photos"
         raise UserError("nothing has been run in this home yet", resolve_home(home), fix)
-    resolution = resolve_draft(start_draft(home, recipe, overrides, unset, asked), is_preview=True)
+    started = start_draft(home, recipe, overrides, unset, asked, follows_file=True)
+    resolution = resolve_draft(started, is_preview=True)
     workspace, draft = build_workspace(resolution), resolution.draft
     notes = [
         *describe_fit(resolution).splitlines(),

@@ -8,19 +8,23 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
+from nextscale.infra.config import yaml_model
 from nextscale.infra.errors import UserError
 from nextscale.infra.notices import Notice
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.fit_section import GPUS, READINGS
-from nextscale.jobs.common.recipe.merge import SET
+from nextscale.jobs.common.recipe.merge import SET, Values, get_value, is_same_value, is_within
 from nextscale.pipelines.migrate.recipe_formats import convert_recipe
 from nextscale.pipelines.workspace.recipes import fit_readings, fit_rules
 from nextscale.pipelines.workspace.recipes.added_stages import complete_added_stages
 from nextscale.pipelines.workspace.recipes.facts import Facts
 from nextscale.pipelines.workspace.recipes.fit_finetune import adapt_to_sources_and_model
+from nextscale.pipelines.workspace.recipes.recipe_changes import to_json
 from nextscale.pipelines.workspace.recipes.recipe_choice import choose_recipe
 from nextscale.pipelines.workspace.recipes.recipe_draft import Draft
 from nextscale.pipelines.workspace.recipes.validation import derive_values, rename_starts, validate_model
+
+_TAXONOMY = "curation.t2i.topics.taxonomy"
 
 
 @dataclass(frozen=True)
@@ -69,6 +73,7 @@ def validate(draft: Draft, facts: Facts) -> Resolution:
     values = convert_recipe(merged.values, draft.home_file.recipe_format)[0]
     values = derive_values(replace(merged, values=values), facts.base_models)
     values.pop("fit", None)
+    _put_own_topics_first(values, draft)
     notices = complete_added_stages(values, merged)
     values = rename_starts(values, facts.start_names)
     # A plug-in that a file names is looked for beside that file, and an anchored one in its stored folder.
@@ -76,6 +81,21 @@ def validate(draft: Draft, facts: Facts) -> Resolution:
     context = {"path": draft.path, "written": [draft.written, named]}
     recipe = validate_model(Recipe, values, merged, draft.layers.file, context | draft.defaults.context)
     return Resolution(recipe, draft, facts, notices)
+
+
+def _put_own_topics_first(values: Values, draft: Draft) -> None:
+    """Move the topics that the user has added before the recipe's, because the first matching topic wins."""
+    topics, file = get_value(values, _TAXONOMY), draft.layers.file
+    if not isinstance(topics, dict) or any(is_within(_TAXONOMY, one.key) for one in draft.settings):
+        return
+    # A home that has run these very topics keeps their order, since another one would repeat its trainings.
+    stored = get_value(to_json(draft.before.curation), "t2i.topics.taxonomy") if draft.before else None
+    if stored and list(stored) == list(topics) and is_same_value(stored, topics):
+        return
+    own = get_value(yaml_model._parse(file.text, file.path)[1], _TAXONOMY) or {}
+    written = get_value(draft.written, _TAXONOMY) or {}
+    order = sorted(topics, key=lambda name: (name in written, name not in own))
+    yaml_model._set(values, _TAXONOMY, {name: topics[name] for name in order})
 
 
 def _validate_early(draft: Draft, facts: Facts) -> Recipe | None:

@@ -25,6 +25,8 @@ def describe_settings(resolution: Resolution) -> list[str]:
     """Return a line for each setting of the present command that changes other values, or that is hidden."""
     # The fit's message says if a setting has led to another recipe.
     draft, recipe, lines = resolution.draft.with_layers(choice=None), resolution.recipe, []
+    if draft.user_file and not draft.is_named:
+        lines.append(f"recipe: {draft.user_file} has changed, and its edits apply")
     for number, setting in enumerate(draft.given):
         if later := next((one for one in draft.given[number + 1 :] if _replaces(one, setting)), None):
             if later.key != setting.key:

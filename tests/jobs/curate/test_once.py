@@ -97,3 +97,10 @@ def test_a_list_is_other_content_when_a_picture_that_it_names_is(pictures: Path,
     assert content() == before
     (pictures / "a.png").write_bytes(b"another picture")
     assert content() != before
+
+
+def test_a_truncated_pointer_counts_as_missing(pictures: Path, tmp_path: Path) -> None:
+    score(pictures, home := tmp_path / "home", "first")
+    (pointer,) = home.glob("cache/shards/*/*")
+    pointer.write_bytes(pointer.read_bytes()[:100])
+    assert [score(pictures, home, name) for name in ("second", "third")] == [(1, b"ab"), (0, b"ab")]

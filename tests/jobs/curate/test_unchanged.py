@@ -183,7 +183,7 @@ def test_a_rewritten_table_or_a_damaged_index_is_not_used(home):
     table.write_bytes(table_bytes(read_table(str(table)).slice(1)))
     assert home.update(t2i, source) == {*photos(range(2))}
     for index in home.folder.glob("cache/versions-1/*"):
-        index.write_text("[")
+        index.write_bytes(index.read_bytes().replace(b",1,1]", b",0,1]"))
     home.put(photos([2]))
     assert home.update(t2i, source) == {*photos(range(3))}
 

@@ -15,6 +15,7 @@ from nextscale.infra.notices import Notice
 from nextscale.infra.plugins.trust import is_trusted
 from nextscale.jobs.common.recipe.includes import SHIPPED, list_shipped_files, parse_recipe
 from nextscale.jobs.common.recipe.merge import get_value
+from nextscale.pipelines.cli.arguments.options import apply_folder
 from nextscale.pipelines.project import project_from_environment
 from nextscale.pipelines.workspace.recipes.drafting import start_draft
 from nextscale.pipelines.workspace.recipes.fit import build_workspace, draft_with_fit, resolve_draft
@@ -32,6 +33,7 @@ ALTERNATIVES = (
 NAMES = {name: group - {name} for group in ALTERNATIVES for name in group}
 SOURCE = "sources.t2i={kind: folder, uri: images}"
 OWN = "model: {pretrained: we/llama}\nstages: {sft: {readings: {max_steps: 77}}}\n"
+SHORT = "name: mine\nmodel: {pretrained: builtin}\nstages: {finetune: {steps: 2}}"
 ALL_SECTIONS = f"{{nextflow: {list(parse_recipe((SHIPPED / 'nextflow.yaml').read_text(), 'nextflow'))}}}"
 
 
@@ -166,3 +168,67 @@ def test_a_home_in_which_the_fit_has_won_keeps_its_value_and_says_so(folder):
         assert resolve(file).recipe == before.recipe
     write(folder, (folder / file).read_text() + "\nseed: 0")
     assert resolve(file).recipe.stages["sft"].readings.max_steps == 77
+
+
+def test_an_edited_value_of_a_copy_outranks_the_copied_rules_but_not_an_edited_rule(folder):
+    text, original = (SHIPPED / "photos.yaml").read_text(), resolve("photos").recipe
+    fitted = original.stages["pretrain"].readings.max_steps
+    assert resolve(write(folder, text)).recipe == original
+    edited = text.replace("max_steps: 100000", "max_steps: 20000")
+    assert resolve(write(folder, edited)).recipe.stages["pretrain"].readings.max_steps == 20000 != fitted
+    both = edited.replace(f"max_steps: {fitted}", "max_steps: 3333")
+    assert resolve(write(folder, both)).recipe.stages["pretrain"].readings.max_steps == 3333
+
+
+def test_only_a_written_null_switches_a_section_off(folder):
+    with pytest.raises(UserError, match=r"mine\.yaml:3: 'redact' has no value"):
+        resolve(write(folder, "include: folder\ncuration:\n  redact:\n#    regions: [DE]\n"))
+    with pytest.raises(UserError, match=r"curation\.redact has no value"):
+        resolve("folder", "curation.redact=")
+    assert resolve(write(folder, "include: folder\ncuration: {redact: null}")).recipe.curation.redact is None
+
+
+def test_own_topics_come_before_included_ones(folder):
+    own = "curation: {t2i: {topics: {taxonomy: {kites: [kite], pets: [cat]}}}}"
+    settings = [f"curation.t2i.topics.taxonomy.{one}" for one in ("kites=[kite]", "pets=[cat]")]
+    expected = ["kites", "pets", *resolve("folder").recipe.curation.t2i.topics.taxonomy]
+    whole = resolve(write(folder, f"include: folder\n{own}"))
+    section = resolve(write(folder, f"{SHORT}\ninclude: {{folder: [curation]}}\n{own}"))
+    for workspace in (whole, section, resolve("folder", *settings)):
+        assert list(workspace.recipe.curation.t2i.topics.taxonomy) == expected
+    whole.keep_recipe()
+    assert list(resolve(None, "seed=1").recipe.curation.t2i.topics.taxonomy) == expected
+
+
+@pytest.mark.parametrize("head", ["include: folder", SHORT], ids=["included", "own"])
+def test_a_plain_run_applies_the_edits_of_the_file_and_keeps_other_settings(folder, head):
+    def run_plainly(home="home"):
+        workspace = draft_with_fit(home, None, follows_file=True)
+        workspace.keep_recipe()
+        recipe, filters = workspace.recipe, workspace.recipe.curation.t2i.filters
+        return recipe.seed, filters.min_side, filters.min_sharpness, recipe.sources.t2i.shard_records
+
+    file = write(folder, f"{head}\nseed: 3\ncuration: {{t2i: {{filters: {{min_side: 100}}}}}}")
+    settings = "curation.t2i.filters={min_side: 50, min_sharpness: 7}", "sources.t2i.shard_records=5"
+    resolve(file, *settings).keep_recipe()
+    assert run_plainly() == (3, 50, 7, 5)
+    write(folder, f"{head}\ncuration: {{t2i: {{filters: {{min_side: 90}}}}}}")
+    assert run_plainly() == run_plainly() == (0, 90, 7, 5)
+    draft_with_fit("home", None, ["curation.t2i.filters.min_side=60"]).keep_recipe()
+    assert run_plainly() == (0, 60, 7, 5)
+    (folder / file).unlink()
+    assert run_plainly() == (0, 60, 7, 5)
+
+
+def test_an_edit_that_nobody_has_named_makes_no_plugin_trusted(folder):
+    (folder / "later.py").write_text("def score(images):\n    return [2] * len(images)\n")
+    resolve(write(folder, SHORT)).keep_recipe()
+    write(folder, SHORT + "\ncuration: {t2i: {scores: {mine: {target: 'later.py:score'}}}}")
+    assert not is_trusted(draft_with_fit("home", None, follows_file=True).recipe.curation.t2i.scores["mine"])
+    assert is_trusted(resolve("mine.yaml").recipe.curation.t2i.scores["mine"])
+
+
+def test_a_folder_is_the_origin_of_its_sources():
+    values = explain_recipe("home", *apply_folder("images", None, None, "home", ["seed=3"])).values
+    assert [one.key for one in values if one.origin == "--set"] == ["seed"]
+    assert next(one.origin for one in values if one.key == "sources.t2i.uri") == "the folder images"

@@ -127,12 +127,14 @@ def test_text_alone_trains_from_scratch(draft):
 
 def test_the_mixture_is_printed_and_follows_later_sources_and_weights(draft):
     first = draft(["edit", "video"], "model.pretrained=null", explains=True)
-    assert first.notes[0].startswith("mixture: 71% edit, 29% video;")
+    assert first.notes[0].startswith("mixture: edit, video, in shares that also follow")
     assert "no GRPO" in first.notes[1]
     assert not any("derived: sources" in note for note in first.notes)
     first.keep_recipe()
     later = draft(["t2i"], "stages.pretrain_large.mixture.video=0", recipe=None, explains=True)
-    assert later.notes[0].startswith("mixture: 60% t2i, 7% understanding, 33% edit;")
+    assert later.notes[0].startswith("mixture: t2i, understanding, edit, in shares")
+    fixed = draft(["t2i"], "stages.pretrain_large.readings.rebalance=false", recipe=None, explains=True)
+    assert fixed.notes[0].startswith("mixture: 53% t2i, 6% understanding, 29% edit, 12% video.")
     assert later.recipe.reinforcement
 
 

@@ -449,7 +449,7 @@ def test_a_damaged_file_of_layers_is_named_and_never_overwritten(tmp_path, conte
 
 def test_the_layers_of_a_newer_release_are_refused(tmp_path):
     run("photos", IMAGES)
-    (tmp_path / "home/recipes/layers.json").write_text('{"format": 4}')
+    (tmp_path / "home/recipes/layers.json").write_text('{"format": 5}')
     with pytest.raises(UserError, match="Upgrade nextscale"):
         run(None, "seed=1")
 

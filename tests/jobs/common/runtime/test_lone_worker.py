@@ -20,6 +20,7 @@ from nextscale.infra.outputs.manifest import Output, Receipt
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.runtime import ray_units, units
 from nextscale.jobs.common.runtime.units import Unit, run_units
+from nextscale.pipelines.api.host_process import protect_host_process
 
 pickle_by_value(__name__)
 
@@ -133,6 +134,27 @@ def test_several_units_share_a_few_processes_that_load_once_and_survive_a_crash(
 def test_errors_arrive_as_from_ray(tmp_path, problem, kind, words):
     with pytest.raises(kind, match=words):
         process_of(tmp_path, Loading, arguments=(problem,))
+
+
+def test_a_worker_that_dies_while_starting_is_started_again(tmp_path, monkeypatch):
+    killed = tmp_path / "killed"
+    script = f'#!/bin/sh\nif mkdir {killed}; then kill -9 $$; fi\nexec {sys.executable} "$@"'
+    (python := tmp_path / "python").write_text(script)
+    python.chmod(0o700)
+    monkeypatch.setattr(sys, "executable", str(python))
+    assert process_of(tmp_path / "out", tell_process, tries=1) != os.getpid()
+    assert killed.exists()
+
+
+def test_a_run_gets_new_workers_only_if_a_variable_has_changed(tmp_path, monkeypatch):
+    def run(name):
+        with protect_host_process():
+            return process_of(tmp_path / name, tell_process)
+
+    first = run("a")
+    assert run("b") == first
+    monkeypatch.setenv("KITE_LEVEL", "7")
+    assert run("c") != first
 
 
 def test_a_worker_that_cannot_start_says_why_at_once(tmp_path, monkeypatch):

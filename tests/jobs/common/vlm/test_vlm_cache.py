@@ -12,6 +12,7 @@ from common.vlm.questions import GOOD, ask_one, picture, question, script
 from common.vlm.server import Answer, Message, Status, VlmServer
 
 from nextscale.infra.files import storage
+from nextscale.infra.files.caches import read_entry
 from nextscale.jobs.common.vlm.answers import Answer as AnswerModel
 from nextscale.jobs.common.vlm.answers import Caption, Text
 from nextscale.jobs.common.vlm.open import open_vlm
@@ -129,7 +130,7 @@ def test_no_entry_holds_the_key(tmp_path: Path, monkeypatch: pytest.MonkeyPatch)
     with VlmServer(script(GOOD), key=KEY) as server:
         ask_one(open_vlm(server.settings(api_key="TEST_VLM_KEY"), str(tmp_path)))
     (entry,) = entries(tmp_path)
-    assert json.loads(entry.read_text()) == {
+    assert json.loads(read_entry(str(entry))) == {
         "answer": {"caption": "a red square"},
         "prompt_tokens": 100,
         "completion_tokens": 10,
@@ -144,7 +145,7 @@ def test_workers_that_answer_the_same_question_leave_one_entry(tmp_path: Path) -
         replies = list(workers.map(ask_one, vlms))
     assert {reply.answer for reply in replies} == {Caption(caption="a red square")}
     (entry,) = entries(tmp_path)
-    assert json.loads(entry.read_bytes())["answer"] == {"caption": "a red square"}
+    assert json.loads(read_entry(str(entry)))["answer"] == {"caption": "a red square"}
 
 
 @pytest.mark.integration

@@ -144,8 +144,10 @@ def test_a_kill_or_damage_leads_to_the_same_index(tmp_path, monkeypatch):
     assert (search(own, earlier, tmp_path), files(tmp_path / "cache")) == (expected, whole)
     rows = next(tmp_path.glob("cache/*/rows/*"))
     rows.write_bytes(rows.read_bytes()[:-9])
-    with pytest.raises(UserError, match=f"{rows.name}: the index is damaged"):
-        search(own, earlier, tmp_path)
+    assert (search(own, earlier, tmp_path), files(tmp_path / "cache")) == (expected, whole)
+    for path in (path for path in (tmp_path / "cache").rglob("*.keys") if path.stat().st_size):
+        path.write_bytes(bytes(path.stat().st_size))
+    assert (search(own, earlier, tmp_path), files(tmp_path / "cache")) == (expected, whole)
 
 
 @pytest.mark.integration

@@ -273,3 +273,11 @@ def test_the_oldest_images_make_room_and_all_expire(monkeypatch):
     assert asyncio.run(kept()) == [False, True, True]
     monkeypatch.setattr(image_store, "SECONDS", 0)
     assert asyncio.run(kept()) == [False] * 3
+
+
+def test_a_body_in_the_wrong_encoding_is_refused_for_that_reason(web_ui, circle):
+    as_json = web_ui.post("images/edits", json={"prompt": "Make it blue."})
+    assert "multipart/form-data" in as_json.json()["error"]["message"]
+    for path in ("images/generations", "chat/completions"):
+        as_form = web_ui.post(path, data={"prompt": "a kite"}, files={"image": ("a.png", circle)})
+        assert (as_form.status_code, "must be JSON" in as_form.json()["error"]["message"]) == (400, True)
