@@ -220,7 +220,8 @@ def test_a_plain_run_applies_the_edits_of_the_file_and_keeps_other_settings(fold
     assert run_plainly() == (0, 60, 7, 5)
 
 
-def test_an_edit_that_nobody_has_named_makes_no_plugin_trusted(folder):
+def test_an_edit_that_nobody_has_named_makes_no_plugin_trusted(folder, monkeypatch):
+    monkeypatch.setenv("XDG_STATE_HOME", str(folder / "state"))
     (folder / "later.py").write_text("def score(images):\n    return [2] * len(images)\n")
     resolve(write(folder, SHORT)).keep_recipe()
     write(folder, SHORT + "\ncuration: {t2i: {scores: {mine: {target: 'later.py:score'}}}}")
