@@ -22,7 +22,7 @@ from nextscale.infra.families import SOURCE_SPECS, families_with_records
 from nextscale.infra.files import storage
 from nextscale.infra.job import Resources
 from nextscale.infra.outputs.document import Family
-from nextscale.infra.outputs.manifest import digest, fingerprint
+from nextscale.infra.outputs.manifest import Manifest, digest, fingerprint
 from nextscale.jobs.common.fingerprints.places import as_compared
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.vlm.settings import Asked
@@ -51,7 +51,17 @@ class WrongResult(str):
     stops before it would repeat a training or a VLM query for that reason.
     """
 
-    __slots__ = ()
+    shown_by: Callable[[Manifest], bool] | None = None
+
+    def only_if(self, shown_by: Callable[[Manifest], bool]) -> WrongResult:
+        """Return the note for only those outputs whose manifest passes a test. The others are outdated."""
+        note = WrongResult(self)
+        note.shown_by = shown_by
+        return note
+
+    def applies_to(self, manifest: Manifest | None) -> bool:
+        """Return whether an output of an earlier version is known to be wrong."""
+        return self.shown_by is None or (manifest is not None and self.shown_by(manifest))
 
 
 @dataclass(frozen=True)
@@ -150,14 +160,15 @@ class JobAsset:
         versions = (str(number) for number in range(int(self.version) - 1, 0, -1))
         return tuple(one for one in versions if not self.list_faults(one))
 
-    def list_faults(self, version: str) -> list[str]:
+    def list_faults(self, version: str, manifest: Manifest | None = None) -> list[str]:
         """Return the `WrongResult` notes that apply to an output of a job version.
 
-        All of them apply if the version is not a number, as that of an adopted output.
+        All of them apply if the version is not a number, as that of an adopted output. A note that depends
+        on the output applies only if its `manifest` is given.
         """
         number = int(version) if version.isdecimal() else 0
-        notes = self.corrections.items()
-        return [note for since, note in notes if isinstance(note, WrongResult) and int(since) > number]
+        notes = (note for since, note in self.corrections.items() if int(since) > number)
+        return [note for note in notes if isinstance(note, WrongResult) and note.applies_to(manifest)]
 
     @property
     def code_part(self) -> str | None:

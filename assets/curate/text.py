@@ -19,6 +19,7 @@ from nextscale.assets.ingest.reader_corrections import (
     DIALOGUE_CORRECTION,
     SIGNATURE_CHANGE,
     add_correction,
+    list_redaction_fixes,
     reader_version_fields,
 )
 from nextscale.assets.job_asset import JobAsset, WrongResult, stage
@@ -83,6 +84,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             tokens="text",
             has_images=False,
             version="3",
+            latest_fixes=list_redaction_fixes(source, recipe.curation.redact),
         ),
     ]
 

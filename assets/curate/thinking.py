@@ -27,6 +27,7 @@ from nextscale.assets.ingest.reader_corrections import (
     PREVIEW_CORRECTION,
     add_correction,
     add_tar_correction,
+    list_redaction_fixes,
     list_verbatim_fixes,
     reader_version_fields,
 )
@@ -88,7 +89,8 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             "Triplets that pass every threshold, as WebDataset tars.",
             (UNIQUE_IDS, thresholds_hold(RULES, "filters"), DECODABLE, DOCUMENTS, ORDER),
             tokens="triplets",
-            latest_fixes=list_verbatim_fixes(source, recipe.curation.check_texts),
+            latest_fixes=list_verbatim_fixes(source, recipe.curation.check_texts)
+            + list_redaction_fixes(source, recipe.curation.redact),
         ),
     ]
 

@@ -28,6 +28,7 @@ from nextscale.assets.ingest.reader_corrections import (
     TAKEDOWN_CORRECTION,
     VERBATIM_CORRECTION,
     add_correction,
+    list_redaction_fixes,
     list_verbatim_fixes,
     reader_version_fields,
 )
@@ -130,7 +131,8 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             # Even without the checks of texts, the questions and the answers were trimmed.
             latest_fixes=tuple(
                 f"{one}; {_SYSTEM_CORRECTION}" for one in list_verbatim_fixes(source, checks_texts=True)
-            ),
+            )
+            + list_redaction_fixes(source, recipe.curation.redact),
         ),
     ]
 

@@ -16,7 +16,7 @@ from nextscale.assets.checks import (
 )
 from nextscale.assets.curate.plugin_stages import score_assets
 from nextscale.assets.ingest.fetch import records_asset
-from nextscale.assets.ingest.reader_corrections import SIGNATURE_CHANGE
+from nextscale.assets.ingest.reader_corrections import SIGNATURE_CHANGE, list_redaction_fixes
 from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import CATALOGUE
@@ -78,6 +78,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             (UNIQUE_IDS, PAGES_WHOLE, FITS_LEVELS, DECODABLE, DOCUMENTS),
             records_from=(),
             tokens="web",
+            latest_fixes=list_redaction_fixes(source, recipe.curation.redact),
         ),
     ]
 

@@ -15,7 +15,7 @@ from nextscale.infra.outputs.formats import require_json_format
 from nextscale.jobs.common.fingerprints.baseline import Defaults, list_changed_defaults
 
 FILE = "home.json"
-FORMAT = 3
+FORMAT = 4
 """The current format of a home. A home without the file has format 1."""
 
 

@@ -317,6 +317,7 @@ class Locator:
             for version, name in names.items()
             if name in there
         ]
+        older = [place for place in older if not asset.list_faults(place.version, place.manifest)]
         if finished := next((place for place in older if place.manifest), None):
             return finished
         is_continued = older and today.fingerprint not in there and asset.is_costly(recipe, partition)

@@ -7,8 +7,18 @@ from __future__ import annotations
 
 from typing import Any
 
+from nextscale.assets.job_asset import WrongResult
+from nextscale.infra.outputs.document import REDACTED
+from nextscale.jobs.curate.redaction.settings import Redaction
 from nextscale.jobs.ingest.sources.places import roots
-from nextscale.jobs.ingest.sources.settings import Drawn, Listed, Mix, Source, WebDatasetSource
+from nextscale.jobs.ingest.sources.settings import (
+    Drawn,
+    Listed,
+    Mix,
+    SceneTextsSource,
+    Source,
+    WebDatasetSource,
+)
 
 _CORRECTED = (
     "storage errors are not mistaken for corrupt data, and more file, table and caption formats are read "
@@ -31,6 +41,9 @@ DIALOGUE_CORRECTION = (
 )
 VERBATIM_CORRECTION = "a source's instructions and answers are kept as they are or rejected, never rewritten"
 SIGNATURE_CHANGE = "MinHash signatures use a faster hash, and the earlier ones are as accurate"
+_EMAIL_CORRECTION = WrongResult("code and commands are not taken for e-mail addresses").only_if(
+    lambda manifest: REDACTED in manifest.metadata
+)
 _TAR_CORRECTION = "a tar that is cut short or has a damaged header is reported on every release of Python"
 
 
@@ -65,6 +78,18 @@ def list_verbatim_fixes(source: Source, checks_texts: bool) -> tuple[str, ...]:
     """Return the `latest_fixes` of a stage that checks the instructions or answers of a source."""
     is_affected = checks_texts and add_correction({}, source, "", VERBATIM_CORRECTION)
     return (VERBATIM_CORRECTION,) if is_affected else ()
+
+
+def is_synthetic(source: Source) -> bool:
+    """Return whether a source has only generated scenes and the texts about them."""
+    parts = source.parts.values() if isinstance(source, Mix) else [source]
+    return all(isinstance(one, Drawn | SceneTextsSource) for one in parts)
+
+
+def list_redaction_fixes(source: Source, redaction: Redaction | None) -> tuple[str, ...]:
+    """Return the `latest_fixes` of a stage that redacts a source's texts, which may hold code."""
+    is_on = redaction and redaction.email and not redaction.spares_outputs
+    return (_EMAIL_CORRECTION,) if is_on and not is_synthetic(source) else ()
 
 
 def add_tar_correction(fields: dict[str, Any], source: Source, version: str) -> dict[str, Any]:

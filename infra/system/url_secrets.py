@@ -9,9 +9,11 @@ _URL = re.compile(r"(?<=[a-zA-Z\d]://)[^\s\"<>`\\]+")
 """The pattern for the part of a URL after its scheme."""
 
 # A password may hold unescaped delimiters. After a colon, digits and a delimiter are a port instead.
-_USER = re.compile(r"[\w.~%+!$*=&@-]*(?::(?!\d*(?:[/?#,;)]|$))[!-?A-~]*)?@(?:[\w.~%+!$*=&-]*@)*", re.ASCII)
-_PUBLIC_LOGIN = re.compile(r"(?<=ssh://)git@(?![^/]*@)")
-"""The pattern for the login that all users of a Git host share, and without which the URL does not work."""
+_USER = re.compile(r"[\w.~%+!$*=&@{}-]*(?::(?!\d*(?:[/?#,;)]|$))[!-?A-~]*)?@(?:[\w.~%+!$*=&-]*@)*", re.ASCII)
+_PUBLIC_LOGIN = re.compile(r"(?:(?<=ssh://)|(?<=sftp://))[\w.-]+@(?![^/]*@)")
+"""The pattern for a login of SSH without a password. The URL does not work without it."""
+_SHARED_USERS = ("admin", "anonymous", "git", "guest", "postgres", "root", "user", "username")
+"""The users that name no person. They stay in a URL that has no password."""
 _AZURE_SCHEMES = ("abfs://", "abfss://", "wasb://", "wasbs://")
 """The schemes in which the name before an `@` is a storage container."""
 
@@ -36,6 +38,29 @@ _SIGNED_WITH = re.compile(
 )
 """The pattern for the names of the parameters that accompany a secret, and are removed only with one."""
 
+_PLACEHOLDER = re.compile(
+    r"|\{.*|\$(?:[{(].*|[A-Z_]+|[a-z_]+|\d)|%(?:[sdv]|\(.*|[A-Z_]+%)"
+    r"|[\[(][A-Za-z_ -]*\]?|:[a-z_]+|[*.xX-]{3,}"
+    r"|(?i:(?:your|my|insert|enter|example|dummy)[a-z_-]*(?:key|token|secret|password|here|id)"
+    r"|(?:[a-z]+_)*(?:api_?)?(?:key|token)|password|passwd|pass|secret)|[A-Z]+(?:_[A-Z]+)+"
+)
+"""The pattern for a value that code fills in, or that a reader replaces: `{key}`, `$TOKEN`, `YOUR_KEY`."""
+
+_KNOWN_KEY = re.compile(
+    r"(?<=/bot)\d{6,12}(?::|%3[Aa])[\w-]{34,}"  # Telegram
+    r"|(?<=hooks\.slack\.com/services/)T\w+/B\w+/\w{20,}|(?<=/api/webhooks/)\d{16,}/[\w-]{60,}"  # and Discord
+    r"|(?<![A-Za-z\d])(?:gh[opsur]_[A-Za-z\d]{36,}|github_pat_\w{60,}|glpat-[\w-]{20,}|hf_[A-Za-z]{34}\b"
+    r"|sk-(?:proj-|svcacct-|ant-)[\w-]{40,}|sk-[A-Za-z\d]{48}\b|[rs]k_live_[A-Za-z\d]{24,}|AIza[\w-]{35}"
+    r"|xox[abprs]-\d[\w-]{20,}|A[KS]IA[A-Z2-7]{16}\b|npm_[A-Za-z\d]{36}\b|pypi-AgE[\w-]{50,})",
+    re.ASCII,
+)
+"""The pattern for the keys whose providers give them a recognisable form."""
+_KNOWN_PREFIX = re.compile(
+    r"/bot|/services/|/webhooks/|gh._|github_|glpat|hf_|sk-|k_live|AIza|xox|A[KS]IA|npm_|pypi-"
+)
+"""The pattern that finds a part of every known key, and is much faster."""
+_MADE_UP = re.compile(r"EXAMPLE|(?i:x{8})")
+
 _REMOVED = " "
 """The mark before the `?` or `#` of a removed parameter. No URL contains it."""
 _AFTER_REMOVED = re.compile(rf"{_REMOVED}([?#])(&amp;|&)?")
@@ -47,10 +72,14 @@ _MAX_NESTING = 3
 def remove_url_secrets(text: str) -> str:
     """Remove the user, the password and the secret parameters from each URL in a text.
 
-    Secret parameters, such as signatures, tokens and API keys, are recognised by their names. All other
-    parameters stay exactly as they are written.
+    Secret parameters, such as signatures, tokens and API keys, are recognised by their names. Placeholders
+    and all other parameters stay exactly as they are written. A key of a well-known form is replaced by
+    `[secret]` wherever else it stands, such as in a path.
     """
-    return _clean_text(text, _MAX_NESTING)
+    text = _clean_text(text, _MAX_NESTING)
+    if not _KNOWN_PREFIX.search(text):
+        return text
+    return _KNOWN_KEY.sub(lambda key: key[0] if _MADE_UP.search(key[0]) else "[secret]", text)
 
 
 def _clean_text(text: str, depth: int) -> str:
@@ -58,10 +87,18 @@ def _clean_text(text: str, depth: int) -> str:
         # A proxy's or an archive's URL contains another URL.
         parts = found[0].split("://")
         if not (text.endswith(_AZURE_SCHEMES, 0, found.start()) or _PUBLIC_LOGIN.match(text, found.start())):
-            parts = [part[user.end() :] if (user := _USER.match(part)) else part for part in parts]
+            parts = [_remove_login(part) for part in parts]
         return _clean_parameters("://".join(parts), depth)
 
     return _URL.sub(clean, text) if depth and "://" in text else text
+
+
+def _remove_login(url: str) -> str:
+    if (login := _USER.match(url)) is None:
+        return url
+    user, _, password = login[0].removesuffix("@").partition(":")
+    is_shared = user in _SHARED_USERS and not password
+    return url if is_shared or _PLACEHOLDER.fullmatch(password or user) else url[login.end() :]
 
 
 def _clean_parameters(url: str, depth: int) -> str:
@@ -83,4 +120,5 @@ def _clean_parameters(url: str, depth: int) -> str:
 
 
 def _is_secret(name: str, value: str) -> bool:
-    return bool(_SECRET.fullmatch(name) or (name in _SOMETIMES_SECRET and _KEY.fullmatch(value)))
+    is_named = _SECRET.fullmatch(name) or (name in _SOMETIMES_SECRET and _KEY.fullmatch(value))
+    return bool(is_named) and not _PLACEHOLDER.fullmatch(value)

@@ -50,11 +50,22 @@ class UnsafeDefault:
     """The new default, as a recipe would state it."""
     reason: str
     """The harm that the old default did, as a clause for `status`."""
+    is_only_baseline: bool = False
+    """Whether only the baseline was unsafe, so that a home which began with a later default keeps that."""
+
+    def spares(self, defaults: Defaults) -> bool:
+        """Return whether a table of a home's defaults has a safe value already."""
+        baseline = BASELINE[self.section][self.field]
+        return self.is_only_baseline and defaults.get(self.section, {}).get(self.field, baseline) != baseline
 
 
 UNSAFE_DEFAULTS: Sequence[UnsafeDefault] = (
     UnsafeDefault(3, "WatermarkLimits", "max", 0.94, "the watermark limit of 0.5 rejected most clean photos"),
     UnsafeDefault(3, "OpenAiEndpoint", "api_key", None, "OpenAI's key was sent to any server"),
+    UnsafeDefault(4, "Fetch", "respect_robots", True, "URLs that robots.txt forbids were downloaded"),
+    UnsafeDefault(
+        4, "Curation", "redact", {"phone": None, "rewrite": False}, "addresses were not redacted", True
+    ),
 )
 
 _SHARED_LISTS_FORMAT = 3
@@ -67,6 +78,8 @@ def replace_unsafe_defaults(home: str, file: HomeFile, home_format: int) -> Home
     if home_format < _SHARED_LISTS_FORMAT and (current := _read_current(home)):
         file = _record(file, _pair_unshared_lists(home, current[1]), _UNSHARED_LISTS)
     for unsafe in (one for one in UNSAFE_DEFAULTS if one.home_format > home_format):
+        if unsafe.spares(file.defaults):
+            continue
         old = (BASELINE[unsafe.section] | file.defaults.get(unsafe.section, {}))[unsafe.field]
         if recipes := _replace_in_recipes(home, unsafe, old):
             file = _record(file, _pair_settings(home, *recipes), unsafe.reason)
@@ -75,6 +88,8 @@ def replace_unsafe_defaults(home: str, file: HomeFile, home_format: int) -> Home
 
 
 def _with_new_default(defaults: Defaults, unsafe: UnsafeDefault) -> Defaults:
+    if unsafe.spares(defaults):
+        return defaults
     return defaults | {unsafe.section: defaults.get(unsafe.section, {}) | {unsafe.field: unsafe.new}}
 
 

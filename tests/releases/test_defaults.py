@@ -9,9 +9,10 @@ import pytest
 from tests.pipelines.cli.command_batch import run_commands
 from tests.releases.old_homes import RECIPE, OldProject
 from tests.shipped_recipes import list_required_settings
-from tests.unfitted import begin
+from tests.unfitted import begin, draft
 
 from docs.tools.baseline import format_baseline
+from nextscale.assets.graph import job_assets
 from nextscale.assets.home.history.recipes import parse_stored, recipe_bytes
 from nextscale.jobs.common.fingerprints.baseline import BASELINE, BASELINE_FILE, list_sections
 from nextscale.pipelines.workspace.recipes.drafting import list_shipped_files
@@ -42,11 +43,11 @@ CHANGES = {
 
 UNSAFE = (
     DECAY,
-    ("assets/home/home_file.py", "FORMAT = 3", "FORMAT = 4"),
+    ("assets/home/home_file.py", "FORMAT = 4", "FORMAT = 5"),
     (
         "pipelines/migrate/unsafe_defaults.py",
         "UnsafeDefault] = (",
-        "UnsafeDefault] = (UnsafeDefault(4, 'Stage', 'decay_embeddings', True, 'embeddings exploded'),",
+        "UnsafeDefault] = (UnsafeDefault(5, 'Stage', 'decay_embeddings', True, 'embeddings exploded'),",
     ),
 )
 
@@ -151,3 +152,18 @@ def test_a_stored_recipe_that_lacks_a_key_gets_its_baseline():
     recipe = read_recipe(str(list_shipped_files()["demo"]))
     stored = recipe_bytes(recipe).replace(b"  fast_kernels: true\n", b"")
     assert (recipe.inference.fast_kernels, parse_stored(stored).inference.fast_kernels) == (True, None)
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(
+    ("release", "written", "expected"),
+    [("0.8.0", "", (True, False)), ("0.9.0", "", (True, True)), ("0.8.0", "curation.redact=null", None)],
+)
+def test_an_old_home_redacts_new_documents_and_obeys_robots(open_project, release, written, expected):
+    open_project(release)
+    recipe = draft(None, None, [*filter(None, [written]), "sources.t2i={kind: urls, uri: a.csv}"]).recipe
+    (stage,) = (one for one in job_assets(recipe) if one.key == "t2i/captioned")
+    redaction = stage.settings(recipe, None).redact
+    assert (redaction and (bool(redaction.email), redaction.rewrite)) == expected
+    assert ("redact" in stage.compared_settings(recipe, None)) == (release == "0.9.0")
+    assert recipe.sources.t2i.fetch.respect_robots

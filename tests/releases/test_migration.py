@@ -56,7 +56,7 @@ def test_a_home_is_migrated_once_and_only_its_records_change(open_project, caplo
     assert resume(home).recipe.share_images == (release >= "0.7.0")
     assert read_files(home) == after
     assert [one.getMessage().partition(".")[0][:17] for one in caplog.records] == ["migrated the home"]
-    assert json.loads(after["home.json"])["format"] == 3
+    assert json.loads(after["home.json"])["format"] == 4
     assert after["recipes/unmigrated.yaml"] == before["recipes/current.yaml"]
     assert before.keys() <= after.keys()
     changed = {name for name in after if after[name] != before.get(name)} - {"home.json", "corrections.json"}
@@ -165,7 +165,7 @@ def test_a_damaged_file_is_named_and_the_home_is_left_as_it_was(open_project, re
 @pytest.mark.parametrize(
     ("path", "text"),
     [
-        ("home.json", '{"format": 4, "unknown": 1}'),
+        ("home.json", '{"format": 5, "unknown": 1}'),
         ("recipes/current.yaml", "format: 4\n"),
         ("recipes/current.yaml", "# Stored by nextscale 9.0.0\nformat: 3\nz_loss: 0.0\n"),
     ],

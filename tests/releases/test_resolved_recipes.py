@@ -26,7 +26,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.core]
 
 PLAIN = Command(None, ())
 
-UNSAFE = {"vlm.api_key"}
+UNSAFE = {"vlm.api_key", "curation.redact"}
 """The keys of the shipped recipes whose defaults no home keeps."""
 
 CHANGED_FOR_NEW_HOMES = {"": ("vlm.batch_size",)}

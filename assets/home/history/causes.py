@@ -39,7 +39,7 @@ def why_stale(locator: Locator, asset: JobAsset, partition: str | None, earlier:
     if then and (replacement := find_replacement(project, then)):
         causes.insert(0, f"a default was unsafe: {replacement.reason}")
     older = []
-    if then and (faults := asset.list_faults(then.version)):
+    if then and (faults := asset.list_faults(then.version, project.find_manifest(str(earlier)))):
         causes.insert(0, f"older code gave a wrong result; since then: {'; '.join(faults)}")
     elif then and then.version != asset.version and not causes:
         older = [_describe_older_code(asset, then.version)]

@@ -213,7 +213,7 @@ def _limit(low: float | str | None, high: float | str | None) -> str:
 
 
 def _redaction(redact: Redaction | None) -> str | None:
-    if redact is None or not (redact.email or redact.phone):
+    if redact is None or redact.spares_outputs or not (redact.email or redact.phone):
         return None
     national = f" (national formats of {', '.join(redact.regions)} included)" if redact.regions else ""
     kinds = ["e-mail addresses"] * bool(redact.email) + [f"phone numbers{national}"] * bool(redact.phone)

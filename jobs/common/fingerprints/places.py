@@ -24,6 +24,7 @@ from nextscale.jobs.common.fingerprints.shipped_models import (
     ignore_card_edits,
     is_shipped_model,
 )
+from nextscale.jobs.curate.redaction.settings import Redacting
 from nextscale.jobs.ingest.sources.settings import Listed
 
 BUILTIN = "builtin/"
@@ -81,6 +82,8 @@ def as_compared(settings: BaseModel, exclude: dict[str, Any] | None = None) -> d
         settings: a section of a recipe, or a job's settings.
         exclude: the fields to ignore, as in pydantic's `exclude`.
     """
+    if isinstance(settings, Redacting) and settings.redact and settings.redact.spares_outputs:
+        settings = settings.model_copy(update={"redact": None})
     settings = map_plugins(settings, lambda plugin: plugin.as_compared())
     dumped = map_places(settings, lambda _: "", content_of).model_dump(mode="json", exclude=exclude)
     return cast("dict[str, Any]", omit_baseline(settings, dumped))

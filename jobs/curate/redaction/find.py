@@ -12,6 +12,7 @@ from collections.abc import Iterator, Sequence
 import phonenumbers
 import regex
 
+from nextscale.jobs.curate.redaction.lookalikes import CONTEXT, is_address
 from nextscale.jobs.curate.redaction.measurements import may_describe_device, strip_measurement
 
 Span = tuple[int, int]
@@ -28,20 +29,12 @@ _AT = (
 _IN_URL = "%40"
 _NAME_AT = rf"(?:{_LOCAL}++{_AT}|(?:(?!{_IN_URL}){_LOCAL})++{_IN_URL})"
 _DOT = r"(?:[.．]| ?[\[({<](?:dot|\.)[\])}>] ?)"
-_NO_DOMAINS = "png|jpe?g|gif|webp|svg|avif|bmp|tiff?|ico|heic|pdf|mp[34]|wav|js|css|json|txt"
-"""The file extensions that are not top-level domains, so that `logo@2x.png` is not taken for an address."""
 _EMAIL = regex.compile(
-    rf"(?:\G|(?<!{_LOCAL}))[.'-]*+(?P<address>{_NAME_AT}(?:{_LABEL}{_DOT}){{1,16}}\p{{Cf}}?"
-    rf"(?!(?:{_NO_DOMAINS})\b)(?:xn--[a-z\d-]{{1,59}}|[{_LETTER}]{{2,24}}+))",
+    rf"(?:\G|(?<!{_LOCAL}))[.'-]*+(?P<address>{_NAME_AT}(?P<domain>(?:{_LABEL}{_DOT}){{1,16}}\p{{Cf}}?"
+    rf"(?:xn--[a-z\d-]{{1,59}}|[{_LETTER}]{{2,24}}+)))",
     regex.IGNORECASE,
 )
-_CODE = regex.compile(
-    r"[+_]++@"  # A decorator in a diff
-    r"|git@[\w.-]++[:/]\S|[^@]++@[\w.-]++:[/~]"  # The remote of git, and the path of scp
-    r"|[^@]++@[\w.]++(?<!\.(?:com|org|net|edu|gov|[a-z]{2}))\(",  # A matrix product, as in `q@k.transpose(`
-    regex.IGNORECASE,
-)
-"""The pattern that matches at the start of something that looks like an address, but is code."""
+_DOT_OR_INVISIBLE = regex.compile(rf"({_DOT})|\p{{Cf}}", regex.IGNORECASE)
 _HAS_AT = re.compile(r"[@＠%&\[({<](?:(?<=[@＠])|(?<=%)40|(?<=&)[#cC]|[aA][tT][\])}>])")
 """The pattern that finds a part of every `_AT` and `_IN_URL`. `re` skips quickly to its first character."""
 
@@ -100,8 +93,12 @@ def find_emails(text: str) -> Iterator[Span]:
     end = 0
     while mark := _HAS_AT.search(text, end):
         start, end = text.rfind("\n", 0, mark.start()) + 1, text.find("\n", mark.end()) + 1 or len(text)
-        spans = (found.span("address") for found in _EMAIL.finditer(text, start, end))
-        yield from (span for span in spans if not _CODE.match(text[span[0] : span[1] + 2]))
+        for found in _EMAIL.finditer(text, start, end):
+            first, last = found.span("address")
+            domain = _DOT_OR_INVISIBLE.sub(lambda one: "." if one[1] else "", found["domain"])
+            before, after = text[max(start, first - CONTEXT) : first], text[last : min(end, last + CONTEXT)]
+            if is_address(before, found["address"], domain, after):
+                yield first, last
 
 
 def find_phones(text: str, regions: Sequence[str]) -> Iterator[Span]:

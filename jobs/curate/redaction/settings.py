@@ -34,6 +34,14 @@ class Redaction(Section):
     """The placeholder for a phone number; null leaves numbers as they are."""
     regions: Regions = REGIONS
     """Countries (ISO 3166) whose phone numbers are also recognised without a calling code."""
+    rewrite: bool = True
+    """Whether documents that were finished without redaction become stale. An upgrade sets it to false in a
+    home that began without redaction. That counts only with `phone: null` and the other keys' defaults."""
+
+    @property
+    def spares_outputs(self) -> bool:
+        """Whether only new documents are redacted, so that the section enters no fingerprint."""
+        return self == Redaction(phone=None, rewrite=False)
 
 
 class Redacting(Section):

@@ -44,7 +44,13 @@ def download_file(url: str, path: Path, max_bytes: int, report: Reporter, is_pri
     """
     if path.exists():
         return
-    limits = Fetch(max_bytes=max_bytes, timeout=_MAX_SECONDS, private_addresses=is_private, connections=1)
+    limits = Fetch(
+        max_bytes=max_bytes,
+        timeout=_MAX_SECONDS,
+        private_addresses=is_private,
+        connections=1,
+        respect_robots=False,  # One file that the user has asked for is no crawl.
+    )
     client = _FileClient(limits, path, report)
 
     async def fetch() -> Outcome:

@@ -420,7 +420,7 @@ class Fetch(Section):
     """Reject images whose X-Robots-Tag says `noai`, `noimageai`, `noml`, `noindex`, `noimageindex` or `none`,
     or whose server sends `TDM-Reservation: 1`.
     """
-    respect_robots: bool = False
+    respect_robots: bool = True
     """Skip URLs that their site's robots.txt (RFC 9309) disallows for `nextscale`."""
     robots_agents: tuple[str, ...] = ()
     """Other crawlers, such as `CCBot`, whose robots.txt rules and X-Robots-Tags are obeyed too. This needs
@@ -950,13 +950,14 @@ class FetchSettings(Section):
 
 
 def without_fetch[K: Section](source: K) -> K:
-    """Return a source with its download settings reset to the defaults.
+    """Return a source with its download settings reset to fixed values.
 
     Stages after the download use this, because they do not depend on how the images were downloaded.
     """
     if isinstance(source, Mix):
         return source.model_copy(update={"parts": {n: without_fetch(one) for n, one in source.parts.items()}})
-    return source.model_copy(update={"fetch": Fetch()}) if fetch_of(source) else source
+    # These are the baseline values, with which the fingerprints of existing outputs were computed.
+    return source.model_copy(update={"fetch": Fetch(respect_robots=False)}) if fetch_of(source) else source
 
 
 _PluginsOnly: Any = Annotated[PluginSource | Mix[PluginSource], _KIND]

@@ -32,6 +32,11 @@ CLEANED = {
     "https://a.test/?u=https%3A%2F%2Fj%3Ap%40b.test%2F%3Ftoken%3Da&w=1": "https://a.test/?u=https%3A%2F%2Fb.test%2F&w=1",
     "https://a.test/web/https://j:p@b.test/?token=a": "https://a.test/web/https://b.test/",
     "See [it](https://a.test/?token=a.b), or https://j:p@b.test?sig=c.": "See [it](https://a.test/), or https://b.test.",
+    f"https://a.test/file/bot123456789:{KEY}/a.jpg": "https://a.test/file/bot[secret]/a.jpg",
+    f"https://hooks.slack.com/services/T01/B02/{KEY}": "https://hooks.slack.com/services/[secret]",
+    f"export GITHUB_TOKEN=ghp_{KEY}": "export GITHUB_TOKEN=[secret]",
+    "https://a.test/?token=ABC123DEF&api_key={key}": "https://a.test/?api_key={key}",
+    "https://{user}:hunter2@a.test/ https://j:$ecr3t@a.test/": "https://a.test/ https://a.test/",
     "见https://a.test/?token=abc。谢谢": "见https://a.test/。谢谢",
 }
 UNCHANGED = [
@@ -47,6 +52,10 @@ UNCHANGED = [
     "git+ssh://git@a.test/owner/name.git@v1",
     "ssh://git@a.test:22/name.git",
     "abfss://photos@account.dfs.core.windows.net/a",
+    "https://a.test/?api_key={key}&token=YOUR_TOKEN&password=%s&secret=${SECRET}&sig=$SIG&apikey=<key>",
+    "url = 'https://a.test/?token=' + token",
+    "https://oauth2:${TOKEN}@a.test/ mysql://user:password@db.test s3://anonymous@photos ssh://deploy@a.test",
+    f"https://a.test/65535/52345678901_{KEY}_b.jpg risk-{'a1' * 24} ghp_{'x' * 36}",
     "set token=abc, or ask ann@b.test?password=no",
 ]
 

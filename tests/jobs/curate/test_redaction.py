@@ -1,12 +1,14 @@
 """Redaction: planted addresses and numbers go, other numbers stay, and every family's documents get it."""
 
+from types import SimpleNamespace
+
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 from pydantic import ValidationError
 
 from nextscale.assets.graph import job_assets
-from nextscale.infra.outputs.document import Document, TextSegment
+from nextscale.infra.outputs.document import REDACTED, Document, TextSegment
 from nextscale.jobs.curate.redaction.apply import count_personal, redact, redact_documents
 from nextscale.jobs.curate.redaction.settings import PHONE_CORRECTION, REGIONS, Redaction
 from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
@@ -165,3 +167,54 @@ def test_every_stage_that_publishes_documents_redacts_or_reads_only_redacted_one
             clean.add(asset.key)
     published = {asset.key for asset in assets if asset.tokens}
     assert published - clean == (set() if is_on else published)
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "y = x@self.weight + b; out = attn@v.data; scores = q@k.mT; y = A@B.to(device)",
+        "head(cells@meta.data)",
+        "cov = X.T@X.conj()",
+        "Multiply them as a@b.weight here.",
+        "systemctl enable getty@tty1.service wg-quick@wg0.service backup@home.timer",
+        "ssh -T git@github.com",
+        "Log in with `ssh -p 22 -i ~/.ssh/id deploy@build.kite-shop.de`, or ssh pi@raspberrypi.local",
+        "ssh-copy-id admin@kite-shop.de && rsync -av ./a admin@kite-shop.de:backup/a",
+        "root@web.kite-shop.de:~# ls",
+        "Ciphers chacha20-poly1305@openssh.com",
+        "import 'https://cdn.kite-shop.de/lib@1.2.min.js'",
+        "create_engine('postgresql://user:password@db.kite-shop.de/app')",
+        "assert is_valid('someone@example.com')",
+    ],
+)
+def test_code_and_commands_stay(text):
+    assert redact(text, Redaction()) == text
+
+
+@pytest.mark.parametrize(
+    "frame",
+    [
+        "For ssh access, write to {}.",
+        'ssh-keygen -C "{}"',
+        "git config user.email {}",
+        "email = {}",
+        "send(to='{}')",
+        "Jane Roe <{}>",
+        "Prints: {}",
+    ],
+)
+@pytest.mark.parametrize(
+    "address", ["jane@kite-shop.de", "j@roe.photography", "git@roe.org", "jane@gmail.con", "j@roe.orgThanks"]
+)
+def test_an_address_goes_from_code_too(frame, address):
+    assert redact(frame.format(address), Redaction()) == frame.format("[email]")
+
+
+def test_only_an_output_in_which_something_was_redacted_is_wrong_by_the_rules_for_code():
+    recipe = read_recipe(
+        str(SHIPPED / "folder.yaml"), ["sources.t2i.uri=.", "sources.text={kind: jsonl, uri: .}"]
+    )
+    (mixed,) = (one for one in job_assets(recipe) if one.key == "text/mixed")
+    assert "3" in mixed.earlier_versions
+    assert not mixed.list_faults("3", SimpleNamespace(metadata={}))
+    assert mixed.list_faults("3", SimpleNamespace(metadata={REDACTED: 1}))

@@ -270,6 +270,7 @@ def limits() -> Callable[..., Fetch]:
             "attempts": 2,
             "redirects": 3,
             "private_addresses": True,
+            "respect_robots": False,  # Most tests count their requests.
         }
         return Fetch(**(small | settings))
 

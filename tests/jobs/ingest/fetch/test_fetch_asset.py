@@ -94,9 +94,9 @@ def test_settings_of_pace_make_nothing_else(wrap: Callable[[Any], Any]) -> None:
 
 
 def test_later_stages_do_not_know_how_pictures_were_fetched() -> None:
-    assert without_fetch(paced(round=3)) == URLS
+    assert without_fetch(paced(round=3)) == without_fetch(URLS)
     mix: Mix[Any] = Mix(parts={"urls": paced(round=3), "files": FILES})
-    assert without_fetch(mix) == Mix(parts={"urls": URLS, "files": FILES})
+    assert without_fetch(mix) == Mix(parts={"urls": without_fetch(URLS), "files": FILES})
     assert without_fetch(FILES) == FILES
 
 
