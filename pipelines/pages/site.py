@@ -108,7 +108,7 @@ def _readable(value: Any) -> str:
         return "; ".join(f"{name} {_readable(one)}" for name, one in value.items())
     if isinstance(value, bool) or not isinstance(value, int | float):
         return str(value)
-    return f"{value:,.0f}" if abs(value) >= 1000 else f"{value:.4g}"
+    return f"{value:,.0f}" if abs(value) >= 1000 else f"{value:z.4g}"
 
 
 def _hide_secrets(value: object) -> object:

@@ -58,3 +58,9 @@ def find_read_stage(home: Snapshot, shown: Snapshot, key: str) -> Stage:
     return next((one for one in shown.document_stages() if one.asset.tokens == tokens), None) or shown.stage(
         key
     )
+
+
+def is_current_output(home: Snapshot, made: Made) -> bool:
+    """Return whether an output is current data. A model's documents are not if they were corrected since."""
+    is_corrected = any(one.asset.corrects == made.asset.key for one in home.stages.values())
+    return home.find(made.asset.key, made.partition) == made and not (made.model and is_corrected)

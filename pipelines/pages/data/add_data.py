@@ -6,6 +6,7 @@ comes from the server's own inspection.
 
 from __future__ import annotations
 
+import json
 import secrets
 import threading
 from collections import OrderedDict
@@ -19,18 +20,25 @@ from nextscale.assets.graph import job_assets
 from nextscale.assets.home.history.recipes import recipe_id
 from nextscale.assets.selection import select
 from nextscale.infra.errors import UserError
-from nextscale.infra.families import SPECS
+from nextscale.infra.families import BASE_FAMILY, SPECS
+from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.recipe.merge import Override
+from nextscale.jobs.ingest.sources.places import roots
+from nextscale.jobs.ingest.sources.settings import Mix
 from nextscale.pipelines.pages.common.snapshot import Snapshot
 from nextscale.pipelines.pages.site import Here, Site, link
 from nextscale.pipelines.pages.training.queue_entry import QueueEntry
 from nextscale.pipelines.workspace.home import Workspace, resume
 from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
+from nextscale.pipelines.workspace.recipes.fit_finetune import has_placeholder
+from nextscale.pipelines.workspace.recipes.recipe_changes import to_json
 from nextscale.pipelines.workspace.work_estimate import duration, estimate_seconds
 
 if TYPE_CHECKING:
     from nextscale.pipelines.pages.data.add_data_offers import Dataset, Offer
 
 _KEPT_INSPECTIONS = 8
+_ORIGIN = "the Add data page"
 
 
 @dataclass(frozen=True)
@@ -68,7 +76,40 @@ def start(site: Here, path: Annotated[str, Query(max_length=4096)] = "", inspect
             token = _store_inspection(site, found.datasets, found.left_out)
             return RedirectResponse(link("/start", path=path, inspection=token))
         values |= {"token": inspection, "found": found}
-    return site.page("start", path=path, families=SPECS, **values)
+    folders = _list_folders(resume(site.home.uri).recipe)
+    return site.page("start", path=path, families=SPECS, folders=folders, **values)
+
+
+def _list_folders(recipe: Recipe) -> list[tuple[str, str, str]]:
+    """Return the family, the name of the part in a mix, and the location of each folder that a recipe reads."""
+    shared = {name for name, source in recipe.sources if source == BASE_FAMILY}
+    shared |= {BASE_FAMILY} if has_placeholder(recipe) else set()
+    sources = ((family, one) for family, one in recipe.sources.given().items() if family not in shared)
+    return [(family, root.part, root.folder) for family, one in sources for root in roots(one)]
+
+
+@routes.post("/remove")
+def remove(
+    site: Here,
+    family: Annotated[str, Form()],
+    folder: Annotated[str, Form()],
+    part: Annotated[str, Form()] = "",
+) -> Response:
+    """Take one folder out of the home's recipe, and keep the other parts of its source. Nothing is run."""
+    with site.changing_recipe():
+        recipe = resume(site.home.uri).recipe
+        if (family, part, folder) not in (folders := _list_folders(recipe)) or len(folders) == 1:
+            raise UserError("The project's folders have changed", fix="Reload the page")
+        source = getattr(recipe.sources, family)
+        left = (
+            {name: one for name, one in source.parts.items() if name != part}
+            if isinstance(source, Mix)
+            else {}
+        )
+        rest = source.model_copy(update={"parts": left}) if len(left) > 1 else next(iter(left.values()), None)
+        setting = f"sources.{family}={json.dumps(to_json(rest), ensure_ascii=False)}"
+        draft_with_fit(site.home.uri, None, Override.of([setting], _ORIGIN)).keep_recipe()
+    return RedirectResponse("/start", 303)
 
 
 @routes.post("/inspect")
@@ -165,7 +206,9 @@ def _find(site: Site, token: str) -> _Inspection:
 def _draft(site: Site, token: str, number: int) -> Workspace:
     if not 0 <= number < len(offers := _find(site, token).offers) or offers[number].problem:
         raise HTTPException(404, "There is no such recipe.")
-    return draft_with_fit(site.home.uri, offers[number].recipe, offers[number].overrides)
+    return draft_with_fit(
+        site.home.uri, offers[number].recipe, Override.of(offers[number].overrides, _ORIGIN)
+    )
 
 
 def _select_curation(workspace: Workspace) -> str:

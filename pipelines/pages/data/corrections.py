@@ -10,12 +10,14 @@ from fastapi.responses import JSONResponse, RedirectResponse
 
 from nextscale.assets.home.corrections import find_obstacle, read_corrections, undo_action
 from nextscale.infra.errors import UserError
+from nextscale.infra.outputs.document import format_id
 from nextscale.jobs.curate.corrections.log import Action, Kind, Target
 from nextscale.pipelines.pages.common.snapshot import Snapshot
 from nextscale.pipelines.pages.data.catalogues import Record, hash_text
 from nextscale.pipelines.pages.data.gallery_view import GalleryView
-from nextscale.pipelines.pages.data.record_texts import Replacement, build_targets
+from nextscale.pipelines.pages.data.record_texts import Replacement, build_targets, read_current_texts
 from nextscale.pipelines.pages.data.shown_corrections import read_log_or_empty
+from nextscale.pipelines.pages.settings.setting_edits import describe_conflict
 from nextscale.pipelines.pages.site import Here, Site, link
 from nextscale.pipelines.pages.training.queue_entry import QueueEntry
 from nextscale.pipelines.workspace.data.corrections import (
@@ -109,6 +111,7 @@ def add(
         # Another tab may have changed the other texts since this page was loaded.
         typed = {at: new for at, new in enumerate(text) if [hash_text(new)] != shown[at : at + 1]}
         if typed:
+            _require_unchanged(view, records[0], typed, shown)
             actions.append(("text", {records[0].sample_id: make_target(records[0].row["source"], typed)}))
     if actions:
         view.log.add(family, actions)
@@ -173,6 +176,23 @@ def apply(site: Here, train: Annotated[bool, Form()] = False) -> Response:
     if keys or train:
         site.commands.queue.submit([QueueEntry(action="build", target="" if train else ",".join(keys))])
     return RedirectResponse("/", 303)
+
+
+@routes.post("/clear")
+def clear_unmatched(site: Here) -> Response:
+    """Add pending actions that clear the corrections whose records the data no longer has."""
+    log = read_log_or_empty(site)
+    for family, names in log.unmatched.items():
+        log.add(family, [("reset", {format_id(id_): Target(name=name) for id_, name in names.items()})])
+    return RedirectResponse("/corrections", 303)
+
+
+def _require_unchanged(view: GalleryView, record: Record, typed: Mapping[int, str], shown: list[str]) -> None:
+    """Raise a `UserError` if a text that the user has edited was changed after the page had shown it."""
+    texts = read_current_texts(view.catalogues, view.home, str(view.stage.family), [record], view.log)
+    for at, (now, then) in enumerate(zip(texts[record.row["sample_id"]], shown, strict=False)):
+        if at in typed and hash_text(now) not in (then, hash_text(typed[at])):
+            raise describe_conflict("text", repr(now[:200]))
 
 
 def _open_view(request: Request, site: Site, key: str) -> GalleryView:

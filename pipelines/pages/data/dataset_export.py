@@ -7,6 +7,7 @@ from typing import Annotated, Literal
 import pyarrow as pa
 from fastapi import APIRouter, Form, Request, Response
 
+from nextscale.assets.graph import families_read
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import SPECS, ExportedFamily
 from nextscale.infra.files import storage
@@ -54,7 +55,7 @@ def status(request: Request, site: Here, family: ExportedFamily) -> Response:
         unfinished=[key for key in keys if key not in ready],
         earlier_stage=None if view.stage.key in keys else view.stage.key,
         has_forgotten=bool(view.home.forgotten),
-        has_pending=bool(view.log.log.unapplied),
+        pending=_count_pending(view, family, keys),
         has_crops=any(CROP_COLUMNS.intersection(site.catalogues.columns(made)) for made in outputs),
         total=len(view.find_kept_ids(ready, None)),
         matching=len(view.find_kept_ids(ready, view.list_names())) if is_filtered else None,
@@ -96,6 +97,13 @@ def _open_view(request: Request, site: Site, family: str) -> tuple[GalleryView, 
     stage = home.opening_stages.get(family) if "stage" not in query else None
     stage = stage or home.stage(query.get("stage", keys[0]))
     return GalleryView(site.catalogues, home, stage, read_log_or_empty(site), query), keys
+
+
+def _count_pending(view: GalleryView, family: str, keys: list[str]) -> int:
+    """Return the number of pending corrections for which `export-dataset` would refuse the export."""
+    assets = [one.asset for one in view.home.stages.values()]
+    read = {family, *families_read(assets, [one for one in assets if one.key in keys])}
+    return sum(one.family in read for one in view.log.log.unapplied)
 
 
 def _hash_dataset(view: GalleryView, keys: list[str]) -> str:

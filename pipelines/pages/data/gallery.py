@@ -15,7 +15,7 @@ from nextscale.infra.families import BASE_FAMILY, SOURCE_SPECS, SPECS, families_
 from nextscale.infra.outputs.document import parse_id
 from nextscale.pipelines.pages.common.home_models import open_for_request
 from nextscale.pipelines.pages.common.lineage_graph import build_record_graph
-from nextscale.pipelines.pages.common.model_snapshot import find_read_stage, view_as_model
+from nextscale.pipelines.pages.common.model_snapshot import find_read_stage, is_current_output, view_as_model
 from nextscale.pipelines.pages.common.snapshot import Snapshot, Stage
 from nextscale.pipelines.pages.data.catalogues import TEXTS, Search
 from nextscale.pipelines.pages.data.content_search import (
@@ -60,6 +60,8 @@ def last_stage(request: Request, site: Here, family: str = "") -> Response:
     # A recipe may have a `t2i` source although it trains only on other data.
     trained = {one.family for stage in home.project.recipe.stages.values() for one in stage.portions.values()}
     family = family or min(home.opening_stages, key=lambda one: one not in trained, default=BASE_FAMILY)
+    if family not in SPECS:
+        raise HTTPException(404, f"There is no such family. The project has {', '.join(home.datasets)}.")
     if family not in home.opening_stages:
         select = ",".join(home.datasets[family].keys) if family in home.datasets else "t2i/captioned"
         return site.page("empty", title="Data", missing="Nothing has been curated yet.", select=select)
@@ -116,6 +118,7 @@ def wall(
         )
         hidden = site.catalogues.search(filters.outputs, gone, {}, 0, 0).total
     is_current = stage.key in home.stages and stage.outputs == home.stages[stage.key].outputs
+    is_current = is_current and is_current_output(home, filters.outputs[0])
     has_images = (
         is_current
         and family in families_with_records("image")

@@ -10,18 +10,13 @@ import json
 import sys
 import threading
 import time
-from collections.abc import Collection, Sequence
+from collections.abc import Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
 from dataclasses import dataclass, field
 from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
-
-import numpy as np
-import numpy.typing as npt
-import pyarrow as pa
-import pyarrow.compute as pc
 
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.locate import Locator
@@ -31,8 +26,8 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.files.full_disk import find_full_disk
 from nextscale.infra.job import JobSpec
-from nextscale.infra.outputs.catalogue import CATALOGUE, Counts
-from nextscale.infra.outputs.manifest import MANIFEST, digest, read_manifest, read_table
+from nextscale.infra.outputs.catalogue import Counts
+from nextscale.infra.outputs.manifest import MANIFEST, digest, read_manifest
 from nextscale.infra.system.processes import Child
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.pipelines.pages.common.snapshot import Made, Snapshot
@@ -57,10 +52,6 @@ class Recount:
 
     An example is a stage that reads embeddings from an encoder that would be retrained.
     """
-    decided: frozenset[int]
-    """The sample ids of the records that a correction keeps or rejects, whatever the thresholds are."""
-    change: int = 0
-    """The growth of the number of records that the last stage keeps, without the `decided` records."""
     counts: dict[str, Counts] | None = None
     """The record counts by asset key, or None until the recount has finished."""
     share_done: float = 0.0
@@ -78,18 +69,16 @@ class Recounts:
         self._last_asked = 0.0
         """The monotonic time at which any unfinished recount was last polled."""
 
-    def ask(
-        self, home: Snapshot, recipe: Recipe, outputs: Sequence[Made], decided: frozenset[int]
-    ) -> Recount:
+    def ask(self, home: Snapshot, recipe: Recipe, outputs: Sequence[Made]) -> Recount:
         """Return the trial run that counts the records that a stage would keep under a recipe's thresholds.
 
         The trial run is started in the background if it is new. This method does not wait for its result.
         """
         folders = [made.folder for made in outputs]
-        name = digest([home.version, recipe.model_dump(mode="json"), folders, sorted(decided)])
+        name = digest([home.version, recipe.model_dump(mode="json"), folders])
         with self._lock:
             if name not in self._known:
-                planned = _plan(home, recipe, outputs, decided)
+                planned = _plan(home, recipe, outputs)
                 self._known = dict(list(self._known.items())[-KEPT:]) | {name: planned}
                 self._thread.submit(self._run, name, self._known[name], home, recipe, outputs)
             recount = self._known[name]
@@ -118,7 +107,6 @@ class Recounts:
                     counts = {asset.key: Counts() for asset in recount.assets}
                     for _, spec in jobs:
                         counts[spec.asset] += read_manifest(spec.output).counts
-                    recount.change = _count_change(home, recount, [spec for _, spec in jobs])
                     recount.counts = counts
                     return
             with self._lock:
@@ -145,31 +133,7 @@ class Recounts:
         return True
 
 
-def mark_ids(table: pa.Table, ids: Collection[int]) -> npt.NDArray[np.bool_]:
-    """Return whether each row of a catalogue has one of some sample ids."""
-    if not ids or "sample_id" not in table.column_names:
-        return np.zeros(len(table), bool)
-    return np.asarray(pc.is_in(table["sample_id"], pa.array(ids, table["sample_id"].type)))
-
-
-def _count_change(home: Snapshot, recount: Recount, specs: Sequence[JobSpec[Any]]) -> int:
-    """Return how many more records a trial run's last stage keeps, leaving out the corrected records."""
-
-    def count_kept(folder: str) -> int:
-        kept = read_manifest(folder).counts.kept
-        if not recount.decided:
-            return kept
-        table = read_table(storage.join(folder, CATALOGUE), ["sample_id", "status"])
-        return int(kept - table.filter(mark_ids(table, recount.decided))["status"].to_pylist().count("kept"))
-
-    return sum(
-        count_kept(spec.output) - count_kept(made.folder)
-        for spec in specs
-        if spec.asset == recount.assets[-1].key and (made := home.find(spec.asset, spec.partition))
-    )
-
-
-def _plan(home: Snapshot, recipe: Recipe, outputs: Sequence[Made], decided: frozenset[int]) -> Recount:
+def _plan(home: Snapshot, recipe: Recipe, outputs: Sequence[Made]) -> Recount:
     """Choose the stages to rerun for a preview of the record counts under new thresholds.
 
     These are the stage that wrote `outputs`, and some later stages. A later stage qualifies if it only keeps
@@ -190,7 +154,7 @@ def _plan(home: Snapshot, recipe: Recipe, outputs: Sequence[Made], decided: froz
             assets[asset.key] = asset
             if why := estimated.get(asset.inputs[0]) or next((key for key in others if key in renewed), None):
                 estimated[asset.key] = why
-    return Recount(list(assets.values()), estimated, decided)
+    return Recount(list(assets.values()), estimated)
 
 
 def _jobs(

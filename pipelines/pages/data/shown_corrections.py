@@ -7,9 +7,10 @@ from functools import cached_property
 
 from nextscale.assets.home.corrections import find_obstacle, read_corrections
 from nextscale.infra.errors import UserError
+from nextscale.infra.families import FAMILIES, Family
 from nextscale.jobs.curate.corrections.log import Action, Log
 from nextscale.pipelines.pages.site import Site
-from nextscale.pipelines.workspace.data.correction_warnings import list_warnings
+from nextscale.pipelines.workspace.data.correction_warnings import is_curated, list_unmatched, list_warnings
 from nextscale.pipelines.workspace.data.matched_corrections import MatchedCorrections
 
 
@@ -42,6 +43,12 @@ class ShownCorrections(MatchedCorrections):
     def warnings(self) -> list[str]:
         """The warnings about corrections that have no effect."""
         return list_warnings(self)
+
+    @cached_property
+    def unmatched(self) -> dict[Family, dict[int, str]]:
+        """The names of the corrected records that the data no longer has, by family and by sample id."""
+        families = (one for one in FAMILIES if one in self.log.wanted and is_curated(self, one))
+        return {one: names for one in families if (names := list_unmatched(self, one))}
 
 
 _latest: dict[str, ShownCorrections] = {}

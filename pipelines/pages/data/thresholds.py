@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import threading
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from dataclasses import dataclass, field
 from functools import lru_cache, reduce
 from typing import Annotated, Any, get_args
@@ -28,7 +28,6 @@ from nextscale.assets.checks import ThresholdCheck
 from nextscale.infra.config.section import Section
 from nextscale.infra.errors import UserError
 from nextscale.infra.outputs.catalogue import Counts
-from nextscale.infra.outputs.manifest import digest
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.pictures.thresholds import with_thresholds
 from nextscale.jobs.curate.rules import Rule, _score_rules, _with_bounds
@@ -36,12 +35,12 @@ from nextscale.jobs.curate.scores.settings import Bounds, score_key, score_name
 from nextscale.pipelines.pages.common.snapshot import Made, Snapshot, Stage
 from nextscale.pipelines.pages.data.catalogues import Catalogues, Record
 from nextscale.pipelines.pages.data.pictures import cards
-from nextscale.pipelines.pages.data.recounts import mark_ids
 from nextscale.pipelines.pages.data.shown_corrections import read_log_or_empty
 from nextscale.pipelines.pages.settings.setting_edits import describe_conflict
 from nextscale.pipelines.pages.site import Here, Site, link
 from nextscale.pipelines.pages.training.queue_entry import QueueEntry
 from nextscale.pipelines.workspace.data.dataset import DatasetCounts
+from nextscale.pipelines.workspace.data.flows import find_flows
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.recipes.drafting import adopt_recipe
 from nextscale.pipelines.workspace.recipes.recipe_changes import to_json
@@ -153,6 +152,8 @@ class Measured:
     """Each record's row in its catalogue. `output_N` has the index of the output with that catalogue."""
     decided_N: Mask
     """Whether a correction keeps or rejects each record, whatever the thresholds are."""
+    kept_N: Mask
+    """Whether this stage has kept each record in the last run, and no finished later stage has rejected it."""
 
     def judge(self, limits: Section) -> tuple[Counter[str], Mask]:
         """Apply the limits, and return the number of rejections by reason and the mask of rejected records.
@@ -210,7 +211,8 @@ def slider(rule: Rule, values_N: Floats, limits: Section) -> Slider:
     spread = low + (high - low) * np.linspace(0, 1, STOPS) ** power
     inner = {round(value) if whole else float(f"{value:.3g}") for value in spread}
     ends = {float(np.floor(low * 1000) / 1000), float(np.ceil(high * 1000) / 1000)}
-    stops = sorted({value for value in inner if low < value < high} | ends | ({limit} - {None}))
+    positions = {value for value in inner if low < value < high} | ends | ({limit} - {None})
+    stops = sorted(value + 0 for value in positions)  # Adding 0 turns -0.0 into 0.0.
     counts = np.histogram(finite_N, stops)[0]
     heights = np.log1p(counts) / np.log1p(max(1, int(counts.max())))
     return Slider(rule, limit, whole, is_optional, stops, heights.tolist())
@@ -256,8 +258,10 @@ def outcome(request: Request, site: Here, family: str, name: str, drop: str = ""
     after = limits.of(limits.change(home.project.recipe, request.query_params))
     measured = _load_measures(site, stage.chosen(drop), limits)
     reasons, rejected_N = measured.judge(after)
-    moved_N = (rejected_N != measured.rejected_N) & ~measured.decided_N
-    moved = {"dropped": moved_N & rejected_N, "back": moved_N & ~rejected_N}
+    moved = {
+        "dropped": rejected_N & measured.kept_N & ~measured.decided_N,
+        "back": ~rejected_N & measured.rejected_N & ~measured.decided_N,
+    }
     numbers = {way: int(chosen_N.sum()) for way, chosen_N in moved.items()}
     piece = limits.piece(before, after)
     return site.page(
@@ -266,9 +270,9 @@ def outcome(request: Request, site: Here, family: str, name: str, drop: str = ""
         last=sum((made.manifest.counts for made in measured.outputs), Counts()),
         reasons=reasons,
         moved=numbers,
-        dataset=_count_dataset(home, stage),
-        size_id=_name_size_element(request),
-        change=numbers["back"] - numbers["dropped"] if moved_N.any() else None,
+        dataset=None if piece else _count_dataset(home, stage),
+        later=_list_later_stages(home, stage.key),
+        has_moved=(rejected_N != measured.rejected_N).any(),
         examples={
             way: cards(home, site.catalogues, measured.examples(site.catalogues, one))
             for way, one in moved.items()
@@ -289,13 +293,11 @@ def recount(request: Request, site: Here, family: str, name: str, drop: str = ""
         raise HTTPException(404, f"{stage.key} writes documents, so its counts cannot be previewed.")
     outputs = stage.chosen(drop)
     recipe = limits.change(home.project.recipe, request.query_params)
-    found = site.recounts.ask(home, recipe, outputs, _list_decided(site, limits))
+    found = site.recounts.ask(home, recipe, outputs)
     made = {asset.key: [home.find(asset.key, one.partition) for one in outputs] for asset in found.assets}
     return site.page(
         "recount",
         recount=found,
-        dataset=_count_dataset(home, stage),
-        size_id=_name_size_element(request),
         last={key: sum((one.manifest.counts for one in ones if one), Counts()) for key, ones in made.items()},
         ruled={(stage.key, rule.reason) for rule in limits.rules},
         again=f"/thresholds/{stage.key}/recount?{request.url.query}",
@@ -337,18 +339,24 @@ def _find(site: Site, family: str, name: str) -> tuple[Snapshot, Stage, Limits]:
 def _count_dataset(home: Snapshot, stage: Stage) -> DatasetCounts | None:
     """Return the counts of the dataset that a stage filters.
 
-    Return None if the dataset has no documents yet, or if they are made from the stage's records, as pairs
-    are from images.
+    Return None if the dataset is not built for the current settings, or if its documents are made from the
+    stage's records, as pairs are from images.
     """
     dataset = home.datasets[str(stage.family)]
-    built = dataset.find_built({key for key, one in home.stages.items() if one.outputs})
+    counts = home.dataset_counts.get(dataset.family)
     is_own = any(stage.key in flow.stages for flow in dataset.flows)
-    return home.dataset_counts.get(dataset.family) if built and is_own else None
+    return counts if counts and counts.is_built and is_own else None
 
 
-def _name_size_element(request: Request) -> str:
-    """Return the id of the headline's size. It depends on the limits, so a late recount cannot change it."""
-    return f"size-{digest(request.query_params.multi_items())[:8]}"
+def _list_later_stages(home: Snapshot, key: str) -> list[str]:
+    """Return the keys of the stages that can still reject a record that the stage `key` has kept."""
+    later: list[str] = []
+    for flow in find_flows(home.datasets[key.partition("/")[0]].stages):
+        if key in flow.stages:
+            later += flow.stages[flow.stages.index(key) + 1 :]
+        elif flow.origin == "combined":
+            later += flow.stages
+    return [one for one in later if not home.stages[one].asset.corrects]
 
 
 def _list_decided(site: Site, limits: Limits) -> frozenset[int]:
@@ -363,7 +371,13 @@ def _load_measures(site: Site, outputs: tuple[Made, ...], limits: Limits) -> Mea
         try:
             stored = (home.stages[score_key(family, name)].outputs for name in limits.scores)
             scores = tuple(tuple(one[made.partition] for made in outputs) for one in stored)
-            return _measure(site.catalogues, outputs, limits.rules, _list_decided(site, limits), scores)
+            drops = {None, *(made.partition for made in outputs)}
+            stages = (home.stages[key] for key in _list_later_stages(home, outputs[0].asset.key))
+            finished = (one for one in stages if one.has_records and not one.is_superseded)
+            later = tuple(made for one in finished for drop, made in one.outputs.items() if drop in drops)
+            return _measure(
+                site.catalogues, outputs, limits.rules, _list_decided(site, limits), scores, later
+            )
         except KeyError as error:
             key = outputs[0].asset.key
             raise UserError(
@@ -378,15 +392,26 @@ def _measure(
     rules: tuple[Rule, ...],
     decided: frozenset[int],
     scores: tuple[tuple[Made, ...], ...] = (),
+    later: tuple[Made, ...] = (),
 ) -> Measured:
     """Read the values that each rule tests from the catalogues of the outputs.
 
     `scores` has the outputs of each plug-in score, because a score without a limit is not in the stage's own
-    catalogue. `decided` has the sample ids of the records that a correction keeps or rejects.
+    catalogue. `decided` has the sample ids of the records that a correction keeps or rejects. `later` has
+    the outputs of later stages, which may have rejected a record that this stage has kept.
     """
+    lost = [
+        pq.read_table(catalogues.local(made), columns=["source"], filters=[("status", "!=", "kept")])[
+            "source"
+        ]
+        for made in later
+    ]
+    names = pa.chunked_array([part for one in lost for part in one.chunks], pa.string()).combine_chunks()
     reasons = pa.array([rule.reason for rule in rules])
-    unread = _WIDE_COLUMNS - {rule.measure for rule in rules} - ({"source"} if scores else set())
-    kinds = (bool, np.int32, np.int32, bool, *[float] * len(rules))
+    unread = (
+        _WIDE_COLUMNS - {rule.measure for rule in rules} - ({"source"} if scores or len(names) else set())
+    )
+    kinds = (bool, np.int32, np.int32, bool, bool, *[float] * len(rules))
     parts: list[list[npt.NDArray[Any]]] = [[np.empty(0, kind) for kind in kinds]]
     for number, made in enumerate(outputs):
         start, own = 0, [_score_of(catalogues, one[number]) for one in scores]
@@ -404,12 +429,28 @@ def _measure(
                 table = table.append_column(name, score[name].take(rows_there))
             places = [np.full(len(table), number, np.int32), table["row"].to_numpy()]
             rejected = pc.is_in(table["reason"], reasons).to_numpy()
-            arrays = (rejected, *places, mark_ids(table, decided), *(rule.values(table) for rule in rules))
+            kept = pc.equal(table["status"], "kept").to_numpy() & ~_mark_rows(table, "source", names)
+            arrays = (
+                rejected,
+                *places,
+                _mark_rows(table, "sample_id", decided),
+                kept,
+                *(rule.values(table) for rule in rules),
+            )
             # Copy the arrays, because Arrow cannot free a block of memory while a view into it exists.
             parts.append([one.copy() for one in arrays])
         pa.default_memory_pool().release_unused()
-    rejected_N, output_N, row_N, decided_N, *values = map(np.concatenate, zip(*parts, strict=True))
-    return Measured(outputs, dict(zip(rules, values, strict=True)), rejected_N, output_N, row_N, decided_N)
+    rejected_N, output_N, row_N, decided_N, kept_N, *values = map(np.concatenate, zip(*parts, strict=True))
+    return Measured(
+        outputs, dict(zip(rules, values, strict=True)), rejected_N, output_N, row_N, decided_N, kept_N
+    )
+
+
+def _mark_rows(table: pa.Table, column: str, values: Collection[Any]) -> Mask:
+    """Return whether each row of a catalogue has one of some values in a column."""
+    if not len(values) or column not in table.column_names:
+        return np.zeros(len(table), bool)
+    return np.asarray(pc.is_in(table[column], pa.array(values, table[column].type)))
 
 
 def _score_of(catalogues: Catalogues, made: Made) -> pa.Table:

@@ -8,7 +8,7 @@ from fastapi import APIRouter, HTTPException, Response
 
 from nextscale.assets.columns import describe_column
 from nextscale.infra.outputs.document import format_id
-from nextscale.pipelines.pages.common.model_snapshot import view_as_model
+from nextscale.pipelines.pages.common.model_snapshot import is_current_output, view_as_model
 from nextscale.pipelines.pages.data.catalogues import Row, hash_text
 from nextscale.pipelines.pages.data.pictures import LARGE, add_originals, cards
 from nextscale.pipelines.pages.data.record_texts import read_current_texts
@@ -48,7 +48,7 @@ def describe_record(site: Site, key: str, source: str, drop: str, model: str) ->
     return {
         "stage": stage,
         "card": card,
-        "is_current": current.find(key, found.made.partition) == found.made,
+        "is_current": is_current_output(current, found.made),
         "log": log,
         "texts": [(text, hash_text(text)) for text in texts],
         "refusal": explain_refusal(home.project.recipe, key, found.row),

@@ -5,9 +5,11 @@ The page loads these parts after itself, so that it never waits for a catalogue.
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterator
 from contextlib import suppress
 from itertools import islice
+from pathlib import PurePosixPath
 from random import Random
 from typing import Annotated
 
@@ -17,7 +19,8 @@ from fastapi.responses import RedirectResponse
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.jobs.common.training.reporting.progress import running_trainings
-from nextscale.jobs.ingest.sources.places import names_of
+from nextscale.jobs.ingest.sources.places import names_of, roots
+from nextscale.jobs.ingest.sources.settings import Source
 from nextscale.pipelines.pages.common.home_models import find_home_model, open_for_request
 from nextscale.pipelines.pages.common.snapshot import Snapshot, Stage
 from nextscale.pipelines.pages.data.catalogues import Search
@@ -84,14 +87,25 @@ def _plan_searches(home: Snapshot, text: str) -> Iterator[tuple[Stage, Search]]:
     if not text or "\0" in text:
         return
     sources = {str(family): one for family, one in home.project.recipe.sources.given().items()}
-    path = storage.absolute(text) if text.startswith(("/", "~/", "./")) else text
     for family, stage in home.opening_stages.items():
-        names = names_of(sources[family], path) if family in sources and storage.is_absolute(path) else []
-        for name in (one for one in names if one != path):
+        for name in _list_names(sources[family], text) if family in sources else ():
             yield stage, Search(among=(name,))
             yield stage, Search(source=f"{name}#")  # A video, a tar or a table holds several records.
     for stage in home.opening_stages.values():
         yield stage, Search(source=text)
+
+
+def _list_names(source: Source, text: str) -> list[str]:
+    """Return the names that the file at a path has in a source.
+
+    The browser has no working folder, so a relative path may start from any folder above the source's.
+    """
+    paths = [storage.absolute(text)] if storage.is_absolute(text) or text.startswith("~/") else []
+    if not paths and "/" in text:
+        tail = re.sub(r"^(\.\.?/)+", "", text)
+        above = (one for root in roots(source) for one in PurePosixPath(root.folder).parents)
+        paths = [str(one / tail) for one in above]
+    return [name for path in paths for name in names_of(source, path) if name != path]
 
 
 @routes.get("/samples")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 from typing import Annotated
 
 from fastapi import APIRouter, Form, Query, Response
@@ -16,6 +17,9 @@ from nextscale.pipelines.workspace.recipes.drafting import start_draft
 from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 from nextscale.pipelines.workspace.recipes.recipe_report import explain_recipe, format_recipe_file
 
+_FOLDERS = re.compile(r"sources(\.\w+(\.uri|\.parts)?)?")
+"""The keys that name a project's folders. Taking one back would drop all folders of a family at once."""
+
 routes = APIRouter()
 
 
@@ -24,7 +28,7 @@ def recipe(site: Here, key: Annotated[str, Query(max_length=200)] = "") -> Respo
     """Render the values that `nextscale recipe` prints, for one key or section if `key` is given."""
     report = explain_recipe(site.home.uri, key=key.strip() or None)
     rows = [(one, json.dumps(one.value, ensure_ascii=False)) for one in report.values]
-    return site.page("recipe", report=report, rows=rows, key=key.strip())
+    return site.page("recipe", report=report, rows=rows, key=key.strip(), names_folders=_FOLDERS.fullmatch)
 
 
 @routes.get("/recipe.yaml")

@@ -33,6 +33,8 @@ class Edit:
     before: str
     after: str
     setting: Setting
+    lacks_brackets: bool = False
+    """Whether the key takes a list, and the text is neither a list nor a number."""
 
 
 def describe_conflict(key: str, current: object) -> UserError:
@@ -56,7 +58,8 @@ def read_edits(recipe: Recipe, form: Mapping[str, str]) -> list[Edit]:
         setting = Setting(key=key, text=field.format_override(typed), origin=_ORIGIN)
         if field.text not in (shown, typed):
             raise describe_conflict(key, field.text or "none")
-        edits.append(Edit(field.text, typed, setting))
+        lacks_brackets = "[" not in typed and not typed.strip().isdecimal()
+        edits.append(Edit(field.text, typed, setting, field.takes_list and lacks_brackets))
     # A key inside a section would switch that section on again.
     off = [one.setting.key for one in edits if one.setting.text == "null"]
     return [one for one in edits if not any(one.setting.key.startswith(f"{key}.") for key in off)]
@@ -77,6 +80,8 @@ def apply_edits(home: str, edits: Sequence[Edit]) -> tuple[Workspace, list[str]]
             one for one in edits if _find_error(draft, [e for e in edits if e is not one]) != str(error)
         )
         key = next((one.setting.key for one in causes), "")
+        if edit := next((one for one in edits if one.setting.key == key and one.lacks_brackets), None):
+            raise UserError("is no list", key, f"Write it in brackets: [{edit.after[:80]}]") from error
         raise UserError(error.what.removeprefix(f"{key}: "), key, error.fix) from error
 
 

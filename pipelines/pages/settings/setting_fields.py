@@ -55,6 +55,8 @@ class SettingField:
     kind: Literal["yaml", "text", "switch", "locked"]
     """How the form's text is read. A `switch` turns an optional section on or off."""
     choices: tuple[str, ...] = ()
+    is_optional: bool = True
+    takes_list: bool = False
 
     @property
     def help(self) -> str:
@@ -74,6 +76,8 @@ class SettingField:
         if self.kind == "switch":
             return _SWITCH[typed]
         if not typed.strip():
+            if not self.is_optional:
+                raise UserError("cannot be empty", self.key, f"It was {self.text[:80]}")
             return "null"
         return json.dumps(typed, ensure_ascii=False) if self.kind == "text" else typed.strip()
 
@@ -102,6 +106,8 @@ def _walk_key(key: str, owner: type[BaseModel], name: str, value: Any) -> Iterat
             yield from _walk_section(f"{key}.{entry}.", section)
     elif not is_switch:
         field = SettingField(key, (owner, name), _format_value(value), "yaml", _list_choices(options))
+        takes_list = any(get_origin(one) in (list, tuple) for one in options)
+        field = replace(field, is_optional=NoneType in options, takes_list=takes_list)
         if not _is_plain_key(owner, name):
             yield replace(field, kind="locked")
         else:

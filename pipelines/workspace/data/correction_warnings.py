@@ -39,6 +39,8 @@ _CACHE = "cache/corrections-1/warnings.json"
 
 _NAMES_SHOWN = 3
 
+_CLEAR = "clear their corrections on the Corrections page, or with the action `reset` in a table"
+
 _CHARACTERS_PER_TOKEN = 4
 """The usual length of a text token. The exact number of tokens is known only after extraction."""
 
@@ -105,19 +107,19 @@ def list_unmatched(matched: MatchedCorrections, family: str) -> dict[int, str]:
 
 
 def _find_unmatched(matched: MatchedCorrections, family: str) -> Iterator[_Problem]:
-    if not (names := list(list_unmatched(matched, family).values())) or not _is_curated(matched, family):
+    if not (names := list(list_unmatched(matched, family).values())) or not is_curated(matched, family):
         return
     reasons = {one["source"]: one["reason"] for one in matched.iter_rows(family, _COLUMNS, names=names)}
     content = "text has" if family in TEXT_ONLY else "pixels have"
     yield (
         f"{family} corrections that no longer apply, because the {content} changed or the name was reused",
         [name for name in names if reasons.get(name, "forgotten") != "forgotten"],
-        "Correct these records again, or clear their corrections with the action `reset`",
+        f"Correct these records again, or {_CLEAR}",
     )
     yield (
         f"{family} corrections whose records are gone",
         [name for name in names if name not in reasons],
-        "They apply again if the records return. The action `reset` clears them",
+        f"They apply again if the records return. Otherwise, {_CLEAR}",
     )
 
 
@@ -126,11 +128,11 @@ def _find_lost_texts(matched: MatchedCorrections, family: str) -> Iterator[_Prob
     yield (
         f"{family} records that keep their own text, because the corrected text is no longer in them",
         {row["source"] for row in matched.iter_rows(family, ["source"], lost)},
-        "Correct these records again, or clear their corrections with the action `reset`",
+        "Correct these records again, or clear their corrections",
     )
 
 
-def _is_curated(matched: MatchedCorrections, family: str) -> bool:
+def is_curated(matched: MatchedCorrections, family: str) -> bool:
     """Return whether a family has a finished dataset, and no dataset in which some drops are lacking."""
     drops = {(one.asset.family, one.partition) for one in matched.places if one.asset.partitioning == "drop"}
     counts = Counter(own for own, _ in drops)

@@ -29,6 +29,9 @@ from nextscale.jobs.curate.corrections.texts import clean_text, finish_texts
 from nextscale.pipelines.workspace.data.corrections import ONE_TEXT, Row, make_target
 from nextscale.pipelines.workspace.home import Workspace
 
+_TEXT_REASONS = ("no_caption", "caption_", "no_instruction", "instruction_")
+"""The beginnings of the rejection reasons that a new text cures."""
+
 
 @dataclass(frozen=True)
 class MatchedCorrections:
@@ -70,14 +73,15 @@ class MatchedCorrections:
     def add(self, family: Family, actions: Sequence[tuple[Kind, Mapping[str, Target]]]) -> None:
         """Add pending actions, whose records are given by their current sample ids.
 
-        An edited record is stored under the id of its earlier correction, so that the actions add up.
+        An edited record is stored under the id of its earlier correction, so that the actions add up. A record
+        that was rejected for its text is kept once it gets a new text.
 
         Raises:
             UserError: a text is empty once it is cleaned, or an action has too many records.
         """
         listings, followed = self._list_listings(family), self.followed[family]
         stored, contents = [], []
-        for kind, records in actions:
+        for kind, records in [*self._keep_for_new_texts(family, actions), *actions]:
             own = {parse_id(id_): self._clean(family, one) for id_, one in records.items()}
             rewritten = {id_ for id_, one in own.items() if one.texts and family not in ONE_TEXT}
             for id_, outline in read_outlines(self._list_document_folders(family), rewritten).items():
@@ -85,6 +89,25 @@ class MatchedCorrections:
             stored.append((kind, {format_id(followed.get(id_, id_)): one for id_, one in own.items()}))
             contents.append(read_contents(listings, set(own), followed, is_text=kind == "text"))
         add_actions(self.project.home, family, stored, contents)
+
+    def _keep_for_new_texts(
+        self, family: str, actions: Sequence[tuple[Kind, Mapping[str, Target]]]
+    ) -> list[tuple[Kind, Mapping[str, Target]]]:
+        """Return the action that keeps the records whose new texts cure their rejection, if there are any."""
+        decided = {id_ for kind, own in actions if kind in ("keep", "reject") for id_ in own}
+        decided |= {format_id(id_) for id_, one in self.wanted.get(family, {}).items() if one.decision}
+        rewritten = {
+            id_: one for kind, own in actions if kind == "text" for id_, one in own.items() if one.texts
+        }
+        ids = [parse_id(id_) for id_ in rewritten if id_ not in decided]
+        rows = self.iter_rows(family, ["sample_id", "source", "reason"], ids)
+        reasons = {(format_id(row["sample_id"]), row["source"]): row["reason"] or "" for row in rows}
+        cured = {
+            id_: make_target(one.name, {})
+            for id_, one in rewritten.items()
+            if reasons.get((id_, one.name), "").startswith(_TEXT_REASONS)
+        }
+        return [("keep", cured)] if cured else []
 
     def iter_rows(
         self, family: str, columns: Sequence[str], ids: Collection[int] = (), names: Collection[str] = ()
