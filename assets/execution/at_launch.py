@@ -24,7 +24,7 @@ HELP = (
     "recipe."
 )
 _WITH_HYPERPARAMETERS = (
-    "Runtime settings apply to this run only. Hyperparameters that you add, such as `learning_rate`, make "
+    "Runtime settings apply to this run only. Hyperparameters that you set, such as `learning_rate`, make "
     "the run a trial: the home's recipe and its current model stay as they are, unless you set `adopt`."
 )
 _HYPERPARAMETERS: dict[str, tuple[Any, str]] = {
@@ -36,13 +36,13 @@ _HYPERPARAMETERS: dict[str, tuple[Any, str]] = {
 }
 """The type and description of each hyperparameter that the launchpad accepts.
 
-The fields have no defaults, because a default would overwrite a recipe that has changed since Dagster loaded
-it.
+Each defaults to null, which keeps the recipe's value. The launchpad lists only fields that have a default,
+and the recipe's own value would overwrite a recipe that has changed since Dagster loaded it.
 """
 
 _TRIAL_FIELDS = {
-    "name": dg.Field(str, is_required=False, description="A name for the model, which Compare shows."),
-    "note": dg.Field(str, is_required=False, description="A note on the model."),
+    "name": dg.Field(str, default_value="", description="A name for the model, which Compare shows."),
+    "note": dg.Field(str, default_value="", description="A note on the model."),
     "adopt": dg.Field(
         bool,
         default_value=False,
@@ -70,7 +70,9 @@ def form(asset: JobAsset, recipe: Recipe, hyperparameters: bool = False) -> dg.F
     if not hyperparameters or name != "stage":
         return dg.Field(fields, description=HELP)
     for key, (kind, about) in _HYPERPARAMETERS.items():
-        fields[key] = dg.Field(kind, is_required=False, description=about)
+        fields[key] = dg.Field(
+            dg.Noneable(kind), default_value=None, description=f"{about} Null: the recipe's."
+        )
     return dg.Field(fields | _TRIAL_FIELDS, description=_WITH_HYPERPARAMETERS)
 
 
@@ -82,7 +84,7 @@ def read_config(project: Project, run_config: Mapping[str, Any], stage: str) -> 
 
 def read_hyperparameters(config: Mapping[str, Any]) -> dict[str, Any]:
     """Return the hyperparameters among the launchpad's entries for one training."""
-    return {key: _convert(key, config[key]) for key in _HYPERPARAMETERS if key in config}
+    return {key: _convert(key, config[key]) for key in _HYPERPARAMETERS if config.get(key) is not None}
 
 
 def _convert(key: str, value: Any) -> Any:

@@ -52,6 +52,7 @@ from nextscale.assets.home.dagster_records import (
     is_exempt_from_checks,
 )
 from nextscale.assets.home.earlier_outputs import earlier_outputs
+from nextscale.assets.home.failed_checks import store_failed_checks
 from nextscale.assets.home.forgotten_images import update_signatures
 from nextscale.assets.home.history.ancestor_packs import find_ancestor_packs
 from nextscale.assets.home.history.causes import why_outdated
@@ -254,7 +255,9 @@ def _materialize(
     is_trial = asset.key in project.trial_assets
     if is_trial:
         metadata["trial"] = "This output has other settings than the home's recipe, and makes nothing stale."
-    passed = all(verdict.passed for check, verdict in verdicts if check.blocks)
+    failed = {check.name: verdict.why for check, verdict in verdicts if check.blocks and not verdict.passed}
+    passed = not failed
+    store_failed_checks(project.home, place.folder, failed)
     if passed:
         place.freeze(project.home)
         if not find_unreadable_tars(replace(place, find=lambda _: manifest)):

@@ -26,7 +26,7 @@ from nextscale.pipelines.workspace.data.data_differences import compare_data
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.models.current import find_recipes_model
 from nextscale.pipelines.workspace.models.experiments import is_experiment
-from nextscale.pipelines.workspace.models.labels import run_of
+from nextscale.pipelines.workspace.models.labels import check_label, run_of
 from nextscale.pipelines.workspace.models.model_data import find_packed_data
 from nextscale.pipelines.workspace.models.resolve import stored_models
 from nextscale.pipelines.workspace.models.retrain import (
@@ -65,16 +65,34 @@ def find_last_own_model(workspace: Workspace) -> StoredModel | None:
     )
 
 
-def continue_model(model: StoredModel, more: int, experiment: bool = False, adopt: bool = False) -> RunResult:
+def continue_model(
+    model: StoredModel,
+    more: int,
+    experiment: bool = False,
+    adopt: bool = False,
+    name: str = "",
+    note: str = "",
+    evaluates: bool = True,
+) -> RunResult:
     """Finish a model's training and extend it by `more` steps, and print what has changed in its data.
 
-    An unfinished training repeats the request that has started it. `experiment` and `adopt` mean the same as
-    for `Project.run`, and override that request.
+    An unfinished training repeats the request that has started it. `experiment`, `adopt`, `name` and `note`
+    mean the same as for `Project.run`, and override that request. `evaluates` adds the stage's evaluations.
 
     Raises:
         UserError: the training cannot go on from the model's weights. The home then keeps its recipe.
     """
     request = _find_request(model)
+    check_label(
+        model.workspace.home,
+        name,
+        note,
+        model.workspace.recipe.trainings,
+        None if more else model.place.folder,
+    )
+    request = request.model_copy(update={"name": name or request.name, "note": note or request.note})
+    if not evaluates:
+        request = request.model_copy(update={"select": model.place.asset.key})
     if not (model.place.manifest or model.steps) and len(phases := model.phases()) > 1:
         # A continuation that was killed while it wrote its first checkpoint begins again.
         before = replace(phases[-2], step=())

@@ -34,6 +34,7 @@ def adopt(
     - `nextscale adopt low-rate`
     - `nextscale adopt low-rate --keep-settings`: use the model, but go on with the home's own settings
     """
+    from nextscale.assets.home.failed_checks import read_failed_checks
     from nextscale.pipelines.api.adoption import adopt_model
     from nextscale.pipelines.api.console import stdout_to_stderr
     from nextscale.pipelines.api.suggested_commands import command
@@ -44,6 +45,8 @@ def adopt(
 
     stored = find_stored(model, home, None, finished=False)
     with stdout_to_stderr():
+        for check, why in read_failed_checks(stored.workspace.home).get(stored.place.folder, {}).items():
+            print(printable(f"warning: {stored.title} has failed the check {check}: {why}"))
         changes = adopt_model(stored, keep_settings, dry_run)
     for key, value in changes.items():
         print(escape_controls(f"{key}: {format_yaml(value)}"))

@@ -26,6 +26,11 @@ def continue_training(
     home: HomeOption = None,
     experiment: ExperimentOption = False,
     adopt: AdoptOption = False,
+    name: Annotated[str, typer.Option(help="A name for the longer model.", show_default=False)] = "",
+    note: Annotated[str, typer.Option(help="A note on the longer model.", show_default=False)] = "",
+    skip_evaluation: Annotated[
+        bool, typer.Option("--skip-evaluation", help="Only train, without the stage's evaluations.")
+    ] = False,
 ) -> None:
     """Train a model for more steps, from its last checkpoint and with its optimizer state.
 
@@ -54,7 +59,13 @@ def continue_training(
     stored = None if model or stage else find_last_own_model(resume(home))
     with stdout_to_stderr():
         made = continue_model(
-            stored or find_stored(model, home, stage, finished=False), steps, experiment, adopt
+            stored or find_stored(model, home, stage, finished=False),
+            steps,
+            experiment,
+            adopt,
+            name,
+            note,
+            not skip_evaluation,
         )
     print_summary(made, time.monotonic() - began, False)
     made.require_whole()

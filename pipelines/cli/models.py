@@ -34,6 +34,7 @@ def models(home: HomeOption = None, as_json: JsonOption = False) -> None:
     """
     from rich.markup import escape
 
+    from nextscale.assets.home.failed_checks import read_failed_checks
     from nextscale.pipelines.api.console import make_console, start_table
     from nextscale.pipelines.workspace.home import resume, was_begun
     from nextscale.pipelines.workspace.models.current import find_current_model
@@ -48,10 +49,11 @@ def models(home: HomeOption = None, as_json: JsonOption = False) -> None:
     workspace = resume(home)
     found = stored_models(workspace)
     best = find_best(found)
-    current = find_current_model(found)
+    current, failed = find_current_model(found), read_failed_checks(workspace.home)
     rows: list[dict[str, Any]] = [
         _describe(model)
         | {"best": model.place.folder in best, "current": model is current, "trial": is_experiment(model)}
+        | {"failed_checks": list(failed.get(model.place.folder, ()))}
         for model in found
     ]
     if as_json:
@@ -64,6 +66,7 @@ def models(home: HomeOption = None, as_json: JsonOption = False) -> None:
     for model, row in zip(found, rows, strict=True):
         marks = {
             "unfinished": not row["finished"],
+            **{f"failed {name}": True for name in row["failed_checks"]},
             **{key: row[key] for key in ("current", "best", "pinned")},
         }
         table.add_row(

@@ -164,9 +164,9 @@ def test_a_rejected_picture_is_found_and_kept_by_moving_a_slider(
     assert browser.execute_script("return [...document.images].every(image => image.naturalWidth)")
     record = browser.current_url
     click(browser, "Adjust this threshold", "a")
-    sees(browser, ["0 newly kept"])
+    sees(browser, ["0 would newly pass"])
     browser.find_element("css selector", "[aria-label=min_sharpness]").send_keys(webdriver.Keys.HOME)
-    sees(browser, ["2 newly kept", MARKUP, "recounted"])
+    sees(browser, ["2 would newly pass", MARKUP, "recounted"])
     shown = browser.execute_script("""
         return [...document.querySelectorAll('[data-count]')].map(row =>
             [row.closest('table').dataset.stage ?? 't2i/filtered', row.dataset.count,

@@ -81,7 +81,7 @@ def start(site: Here, path: Annotated[str, Query(max_length=4096)] = "", inspect
 
 
 def _list_folders(recipe: Recipe) -> list[tuple[str, str, str]]:
-    """Return the family, the name of the part in a mix, and the location of each folder that a recipe reads."""
+    """Return the family, the name within a mix, and the location of each folder that a recipe reads."""
     shared = {name for name, source in recipe.sources if source == BASE_FAMILY}
     shared |= {BASE_FAMILY} if has_placeholder(recipe) else set()
     sources = ((family, one) for family, one in recipe.sources.given().items() if family not in shared)

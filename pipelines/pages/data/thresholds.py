@@ -153,7 +153,7 @@ class Measured:
     decided_N: Mask
     """Whether a correction keeps or rejects each record, whatever the thresholds are."""
     kept_N: Mask
-    """Whether this stage has kept each record in the last run, and no finished later stage has rejected it."""
+    """Whether this stage kept each record in the last run, and no finished later stage rejected it."""
 
     def judge(self, limits: Section) -> tuple[Counter[str], Mask]:
         """Apply the limits, and return the number of rejections by reason and the mask of rejected records.

@@ -10,8 +10,8 @@ const compact = new Intl.NumberFormat("en", { notation: "compact", maximumSignif
 const exact = new Intl.NumberFormat("en", { maximumFractionDigits: 2 });
 
 function formatValue(value, digits) {
-  const isSmall = value !== 0 && Math.abs(value) < 0.001;
-  return isSmall ? Number(value.toPrecision(3)).toExponential() : String(Number(value.toPrecision(digits)));
+  const isLong = value !== 0 && (Math.abs(value) < 0.001 || Math.abs(value) >= 1e5);
+  return isLong ? Number(value.toPrecision(3)).toExponential() : String(Number(value.toPrecision(digits)));
 }
 
 /** Return the index of the point of a series that is nearest to the cursor, or null beyond the series' ends. */

@@ -1,4 +1,4 @@
-// Ask /v1/images for an image from one or two models, and show it after every scale.
+// Ask /v1/images for an image from one or two models, and show it after every scale. Or ask them for a text.
 
 import { NO_SERVER, clearError, showError } from "./errors.js";
 import { ImageHistory } from "./image_history.js";
@@ -66,11 +66,14 @@ function ask({ key, inputs: files, model, options: given }, signal) {
   return fetch("/v1/images/edits", { method: "POST", headers, body, signal });
 }
 
+async function requireSuccess(response) {
+  if (response.ok) return;
+  const text = await response.text();
+  throw new ServerError(text.startsWith("{") ? JSON.parse(text).error.message : text);
+}
+
 async function* events(response) {
-  if (!response.ok) {
-    const text = await response.text();
-    throw new ServerError(text.startsWith("{") ? JSON.parse(text).error.message : text);
-  }
+  await requireSuccess(response);
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
   let rest = "";
   for (let read; !(read = await reader.read()).done; ) {
@@ -174,6 +177,39 @@ async function generate(requests, state) {
   if (problem && problem.name !== "AbortError") showError($("#go"), problem instanceof TypeError ? NO_SERVER : problem.message);
 }
 
+function readDataUrl(file) {
+  return new Promise((resolve) => Object.assign(new FileReader(), { onload: ({ target }) => resolve(target.result) }).readAsDataURL(file));
+}
+
+/** Show each model's text answer to a prompt and the input images. The history keeps only images. */
+async function answer(models, { prompt, seed, temperature }) {
+  const files = inputs;
+  const images = (await Promise.all(files.map(readDataUrl))).map((url) => ({ type: "image_url", image_url: { url } }));
+  const messages = [{ role: "user", content: [...images, { type: "text", text: prompt }] }];
+  const row = Object.assign(document.createElement("div"), { className: models[1] ? "side-by-side" : "" });
+  clearError();
+  $("#state").textContent = "Writing… The first answer takes longer, because the model has to load.";
+  try {
+    for (const option of models) {
+      const body = JSON.stringify({ model: getExactName(option), messages, seed, temperature });
+      const response = await fetch("/v1/chat/completions", { method: "POST", headers: { "Content-Type": "application/json" }, body });
+      await requireSuccess(response);
+      const { choices, adjustments, warnings } = await response.json();
+      const panel = $("#text-answer").content.firstElementChild.cloneNode(true);
+      $("h2", panel).textContent = prompt;
+      $(".scales", panel).append(...files.map((file) => picture(file, "Your image")));
+      $(".text", panel).textContent = choices[0].message.content || "(no text)";
+      $(".about", panel).textContent = [`${option.text}, seed ${seed}`, ...adjustments, ...warnings].map((line) => `${line}.`).join(" ");
+      row.append(panel);
+      $("#drawings").prepend(row);
+    }
+    $("#state").textContent = "Finished.";
+  } catch (problem) {
+    $("#state").textContent = "";
+    showError($("#answer"), problem instanceof TypeError ? NO_SERVER : problem.message);
+  }
+}
+
 form.addEventListener("submit", async (submission) => {
   submission.preventDefault();
   usedPrompt = form.prompt.value;
@@ -181,6 +217,7 @@ form.addEventListener("submit", async (submission) => {
   // The seed is chosen here, so that both models get the same one, and so does a request that is repeated.
   const options = { seed: Math.floor(Math.random() * 2 ** 31), ...Object.fromEntries(given) };
   const models = [form.model, form.versus].filter(({ value }) => value).map((select) => select.selectedOptions[0]);
+  if (submission.submitter?.id === "answer") return answer(models, options);
   const state = "Generating… The first image takes longer, because the model has to load. You can leave this page meanwhile.";
   const requests = models.map((option, position) => ({
     key: crypto.getRandomValues(new Uint32Array(4)).join("-"),
@@ -195,7 +232,7 @@ form.addEventListener("submit", async (submission) => {
 });
 
 // The second click of a double click must not generate another image.
-$("#go").addEventListener("click", (click) => click.detail > 1 && click.preventDefault());
+for (const id of ["#go", "#answer"]) $(id).addEventListener("click", (click) => click.detail > 1 && click.preventDefault());
 
 $("#cancel").addEventListener("click", ({ detail: clicks }) => {
   if (clicks > 1) return; // This button appears where the first click was.

@@ -1,4 +1,4 @@
-// A slider through the samples of a training's checkpoints. At its right end, it follows a running training.
+// A slider through the samples of a training and of the stages before it. At its right end, it follows a running training.
 
 const POLL_MS = 3000;
 
@@ -14,7 +14,7 @@ class SampleSlider extends HTMLElement {
     if (this.slider) return; // htmx has moved this element into a new version of the page.
     this.slider = this.querySelector("input");
     this.slider.addEventListener("input", () => {
-      this.step = this.slider.value === this.slider.max ? undefined : this.steps[this.slider.value];
+      this.position = this.slider.value === this.slider.max ? undefined : this.slider.value;
       this.update();
     });
     this.update();
@@ -24,22 +24,20 @@ class SampleSlider extends HTMLElement {
     clearTimeout(this.timer);
     this.request?.abort();
     const { signal } = (this.request = new AbortController());
-    const url = this.dataset.url + (this.step === undefined ? "" : `&step=${this.step}`);
+    const url = this.dataset.url + (this.position === undefined ? "" : `&position=${this.position}`);
     const answer = await fetch(url, { signal }).then((response) => response.json()).catch(() => null);
     if (signal.aborted) return;
     if (answer) this.show(answer);
     if (answer?.unfinished ?? true) this.timer = setTimeout(() => this.isConnected && this.update(), POLL_MS);
   }
 
-  show({ steps, step, images, unfinished }) {
-    this.steps = steps;
-    this.querySelector("label").hidden = !steps.length;
+  show({ labels, position, images, unfinished }) {
+    this.querySelector("label").hidden = !labels.length;
     const note = unfinished ? "Samples appear at the first checkpoint." : "This training generated no samples.";
-    this.querySelector("small").textContent = steps.length ? "" : note;
-    Object.assign(this.slider, { max: steps.length - 1, value: steps.indexOf(step) });
-    if (step === null || step === this.shown) return;
-    this.shown = step;
-    this.querySelector("output").value = this.slider.ariaValueText = `step ${step.toLocaleString("en")}`;
+    this.querySelector("small").textContent = labels.length ? "" : note;
+    Object.assign(this.slider, { max: labels.length - 1, value: position, hidden: labels.length < 2 });
+    if (!labels.length || labels[position] === this.shown) return;
+    this.shown = this.querySelector("output").value = this.slider.ariaValueText = labels[position];
     this.querySelector("div").replaceChildren(...images.map(buildFigure));
   }
 }

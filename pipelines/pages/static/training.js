@@ -51,7 +51,7 @@ document.querySelector("#compare").addEventListener("submit", (event) => {
 });
 
 launch?.addEventListener("sent", () => {
-  launch.elements.namedItem("name").value = ""; // A name can be used only once.
+  for (const name of ["name", "note"]) launch.elements.namedItem(name).value = ""; // They belong to one model.
   // A preview that overlaps the launch would report the new training's own name as taken.
   htmx.trigger("#plan", "htmx:abort");
   clearError();

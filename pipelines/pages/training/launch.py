@@ -11,6 +11,7 @@ from typing import Annotated, Literal
 from fastapi import APIRouter, Depends, Form, Response
 from fastapi.responses import RedirectResponse
 
+from nextscale.assets.home.failed_checks import read_failed_checks
 from nextscale.infra.config.settings import dagster_home
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
@@ -25,6 +26,7 @@ from nextscale.pipelines.pages.training.launch_form import check_entry, read_swe
 from nextscale.pipelines.pages.training.queue_entry import Hyperparameters, QueueEntry
 from nextscale.pipelines.workspace.home import Workspace, resume
 from nextscale.pipelines.workspace.models.current import find_current_model, make_current
+from nextscale.pipelines.workspace.models.labels import check_label
 from nextscale.pipelines.workspace.models.resolve import stored_models
 from nextscale.pipelines.workspace.models.retrain import (
     archive_recipe,
@@ -54,19 +56,29 @@ def launch(site: Here, form: Fields) -> Response:
 
 @routes.post("/continue")
 def start_continuation(
-    site: Here, model: Annotated[str, Form()], steps: Annotated[int, Form(ge=0, le=10**9)] = 0
+    site: Here,
+    model: Annotated[str, Form()],
+    steps: Annotated[int, Form(ge=0, le=10**9)] = 0,
+    name: Annotated[str, Form()] = "",
+    note: Annotated[str, Form()] = "",
+    skip_evaluation: Annotated[bool, Form()] = False,
+    adopt: Annotated[bool | None, Form()] = None,
 ) -> Response:
     """Queue `nextscale continue`, to resume a stopped training or add steps to a finished one."""
     found = find_home_model(open_for_request(site.home.look()), model, finished=False)
     prepare_continuation(found, steps)  # Validate the request now, so that the page shows any error.
+    check_label(site.home.uri, name.strip(), note, found.workspace.recipe.trainings)
     entry = QueueEntry(
         action="continue",
         target=found.name,
         given=Hyperparameters(steps=steps or None),
-        adopts=is_continued_for_project(found),
-        name="" if steps else found.label.name,  # Further steps make another model.
+        adopts=is_continued_for_project(found) if adopt is None else adopt,
+        name=name.strip() if steps else found.label.name,  # Further steps make another model.
+        note=note.strip(),
+        evaluates=not skip_evaluation,
     )
-    site.commands.queue.submit([entry])
+    if steps or found.name not in site.commands.queue.list_continued():
+        site.commands.queue.submit([entry])
     return RedirectResponse("/training", 303)
 
 
@@ -82,7 +94,11 @@ def preview_choice(site: Here, model: str) -> Response:
     found = find_home_model(workspace, model)
     changes = differences(workspace.recipe, find_own_recipe(found)) if found.stored.recipe else {}
     return site.page(
-        "current", model=found, current=find_current_model(stored_models(workspace)), changes=changes
+        "current",
+        model=found,
+        current=find_current_model(stored_models(workspace)),
+        changes=changes,
+        failed_checks=_read_failures(found),
     )
 
 
@@ -99,7 +115,17 @@ def preview_adoption(site: Here, model: str) -> Response:
     found = find_home_model(open_for_request(site.home.look()), model.partition("@")[0], finished=False)
     after = Workspace(site.home.uri, find_adopted_recipe(found))
     changes = differences(found.workspace.recipe, after.recipe)
-    return site.page("adopt", model=found, changes=changes, to_build=list_assets_to_build(after))
+    return site.page(
+        "adopt",
+        model=found,
+        changes=changes,
+        to_build=list_assets_to_build(after),
+        failed_checks=_read_failures(found),
+    )
+
+
+def _read_failures(model: StoredModel) -> dict[str, str]:
+    return read_failed_checks(model.workspace.home).get(model.place.folder, {})
 
 
 @routes.post("/adopt")
@@ -132,6 +158,7 @@ def stop(site: Here, run: Annotated[str, Form()]) -> Response:
         if folder.endswith(f"/checkpoints/{run}"):
             site.commands.queue.expect_stop()
             ask_to_stop(folder)
+            return RedirectResponse(link("/training", run=run), 303)
     return RedirectResponse("/training", 303)
 
 

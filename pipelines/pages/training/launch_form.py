@@ -57,7 +57,13 @@ def check_entry(workspace: Workspace, entry: QueueEntry) -> Launch:
         del given["start_from"]
         # `check_request` would take the model that lacks this value for the owner of the name.
         check_label(workspace.home, entry.name, entry.note, workspace.recipe.trainings)
-    trial = draft_trial(workspace, {entry.target: given})
+    try:
+        trial = draft_trial(workspace, {entry.target: given})
+    except UserError as error:
+        # The error's own place is a line of the recipe, or `--set`, but the form's values have caused it.
+        field = next((name for name in given if name in error.what), next(iter(given), error.where))
+        what = re.sub(rf"^stages\.{re.escape(entry.target)}(\.{field})?: ", "", error.what)
+        raise UserError(what, field, error.fix) from error
     return check_request(trial, entry.build_request(trial.recipe))
 
 

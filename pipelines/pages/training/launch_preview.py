@@ -66,5 +66,6 @@ def estimate_time(request: Request, site: Here) -> Response:
 
 def _list_work(entry: QueueEntry, launch: Launch) -> list[str]:
     """Return the keys of the assets that a training's launch builds."""
-    restarted = select(launch.assets, f"{launch.training}+") if entry.given.start_from else []
+    # The packs depend on the start, because they must hold out nothing that its model has trained on.
+    restarted = select(launch.assets, f"packs/{entry.target}+") if entry.given.start_from else []
     return list_assets_to_build(launch.workspace, launch.request.select, {one.key for one in restarted})

@@ -47,6 +47,14 @@ class _Queue(BaseModel, extra="forbid"):
     requests: list[QueueEntry]
 
 
+def _is_made_good(entry: QueueEntry, succeeded: QueueEntry) -> bool:
+    """Return whether an entry has failed, and a request that has since succeeded has done its work."""
+    if entry.state != "failed" or entry.action != succeeded.action:
+        return False
+    is_everything = succeeded.action == "build" and not succeeded.target
+    return is_everything or (entry.target, entry.given) == (succeeded.target, succeeded.given)
+
+
 class LaunchQueue:
     """The thread-safe queue of a home's launches.
 
@@ -75,6 +83,11 @@ class LaunchQueue:
         with suppress(UserError):
             return self.read()
         return []
+
+    def list_continued(self) -> list[str]:
+        """Return the names of the models that a waiting or running request continues."""
+        active = (one for one in self.read_or_empty() if one.state in ("waiting", "running"))
+        return [one.target for one in active if one.action == "continue"]
 
     def submit(self, new: Sequence[QueueEntry], first: bool = False) -> None:
         """Add requests at the end of the queue or, with `first`, before all waiting requests.
@@ -211,6 +224,8 @@ class LaunchQueue:
             for request in [one for one in requests if one.state in ("running", "stopping")]:
                 if status.code == 0 or (request.state == "stopping" and status.code in _INTERRUPTED):
                     requests.remove(request)
+                    if status.code == 0:
+                        requests[:] = [one for one in requests if not _is_made_good(one, request)]
                 elif status.code in _INTERRUPTED:
                     request.state, request.problem = (
                         "interrupted",

@@ -40,7 +40,19 @@ def model(site: Here, name: str, seen: str = "") -> Response:
     )
     exports = {} if site.read_only else site.commands.read_exports()
     version = digest(
-        repr([row.state, row.step, row.is_best, row.is_current, row.label, found.steps, exports])
+        repr(
+            [
+                row.state,
+                row.step,
+                row.is_best,
+                row.is_current,
+                row.label,
+                found.steps,
+                exports,
+                row.failed_checks,
+                site.commands.queue.list_continued(),
+            ]
+        )
     )[:16]
     if seen == version:
         return Response(status_code=204)

@@ -110,6 +110,9 @@ def prepare_command(home: str, entry: QueueEntry) -> list[str]:
     steps = [f"--steps={entry.given.steps}"] if entry.given.steps else []
     # An unfinished training repeats its own request.
     flags = [ADOPTION_FLAGS[choose_adoption(True, entry.adopts)]] if model.place.manifest else []
+    if model.place.manifest:
+        flags += RunRequest(name=entry.name, note=entry.note).format_options()
+        flags += [] if entry.evaluates else ["--skip-evaluation"]
     return ["continue", f"--model={model.name}", *steps, *flags]
 
 

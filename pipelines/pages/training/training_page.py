@@ -52,8 +52,12 @@ def training(
     stage: str = "",
     words: Typed = "",
     sort: Typed = "-date",
+    run: Annotated[Run | None, Query()] = None,
 ) -> Response:
-    """Render the Training page: the queue, all trainings, a stage's launch form, metrics, and samples."""
+    """Render the Training page: the queue, all trainings, a stage's launch form, metrics, and samples.
+
+    If no training is running, the top panel shows the training `run`, or else the latest one.
+    """
     home = site.home.look()
     names = home.project.recipe.trainings
     strips: dict[str, dict[tuple[str, int | None], Any]] = defaultdict(dict)
@@ -67,10 +71,11 @@ def training(
     base = resume(site.home.uri).recipe
     forms = list(base.stages)
     stage = stage if stage in forms else next(reversed(forms), "")
-    table = _build_table(home, words, sort)
+    table = _build_table(site, words, sort)
+    latest = [one.model.place.folder for one in sort_rows(table["every"], "-date")[:1]]
     return site.page(
         "training",
-        activity=_read_activity(site, [one.model.place.folder for one in table["every"][:1]]),
+        activity=_read_activity(site, [folder_of(site, run)] if run else latest),
         table=table,
         forms=forms,
         stage=stage,
@@ -123,7 +128,7 @@ def trainings(
     The response is a 204 if the version `seen` is current. It reloads the page if the home is idle and its
     `recipe` has changed, because the launch form and the metrics belong to the recipe.
     """
-    table = _build_table(site.home.look(), words, sort)
+    table = _build_table(site, words, sort)
     if recipe not in ("", table["recipe"]) and not _read_activity(site)["is_busy"]:
         return Response(headers={"HX-Refresh": "true"})
     if seen == table["version"]:
@@ -151,12 +156,20 @@ def _read_activity(site: Site, latest: Sequence[str] = ()) -> dict[str, Any]:
         "told": told,
         "is_busy": bool(running) or site.commands.is_busy() or any(one.state == "waiting" for one in queue),
         "version": digest(
-            repr([queue, told, jobs, [(one, one.standing, one.losses, charts) for one, charts in shown]])
+            repr(
+                [
+                    queue,
+                    told,
+                    jobs,
+                    [(one, one.standing, one.losses, one.failed_checks, charts) for one, charts in shown],
+                ]
+            )
         )[:16],
     }
 
 
-def _build_table(home: Snapshot, words: str, sort: str) -> dict[str, Any]:
+def _build_table(site: Site, words: str, sort: str) -> dict[str, Any]:
+    home, continued = site.home.look(), site.commands.queue.list_continued()
     models = stored_models(open_for_request(home))
     every = build_rows(models[::-1], read_labels(home.project.home), find_current_model(models))
     rows = sort_rows(filter_rows(every, words), sort)
@@ -172,6 +185,8 @@ def _build_table(home: Snapshot, words: str, sort: str) -> dict[str, Any]:
             row.model.name,
             row.label,
             row.state,
+            row.failed_checks,
+            row.model.name in continued,
             row.step,
             row.losses,
             row.is_best,

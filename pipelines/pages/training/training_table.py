@@ -7,7 +7,10 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from nextscale.jobs.common.training.reporting.progress import read_standing
+from nextscale.assets.home.failed_checks import read_failed_checks
+from nextscale.assets.home.running_jobs import find_running_jobs
+from nextscale.infra.outputs.manifest import find_manifest
+from nextscale.jobs.common.training.reporting.progress import Standing, read_standing
 from nextscale.jobs.common.training.reporting.run_files import training_of, weights_name
 from nextscale.pipelines.workspace.models.comparison import format_yaml
 from nextscale.pipelines.workspace.models.labels import Label, get_title, run_of
@@ -38,6 +41,8 @@ class Row:
     """Whether commands and the Generate page use this model if none is named."""
     settings: dict[str, Any]
     """The settings that the model was trained with, and the names of its `base` model and its `packs`."""
+    failed_checks: dict[str, str]
+    """The reason for each blocking check that the finished training has failed, by the check's name."""
 
     @property
     def title(self) -> str:
@@ -111,6 +116,7 @@ def build_rows(
 ) -> list[Row]:
     """Build the rows of all of a home's models, in the given order, and mark the `current` model."""
     best, rows = find_best(models), []
+    failed = read_failed_checks(models[0].workspace.home) if models else {}
     for model in models:
         folder = model.place.folder
         standing = None if model.place.manifest else read_standing(folder)
@@ -119,7 +125,8 @@ def build_rows(
             Row(
                 model=model,
                 label=labels.get(run_of(folder), Label()),
-                state=standing.state if standing else "finished" if model.place.manifest else "stopped",
+                state=_find_state(model, standing),
+                failed_checks=failed.get(folder, {}),
                 step=standing.step if standing else model.length,
                 losses=read_model_losses(model),
                 is_best=folder in best,
@@ -128,6 +135,17 @@ def build_rows(
             )
         )
     return rows
+
+
+def _find_state(model: StoredModel, standing: Standing | None) -> str:
+    if model.place.manifest:
+        return "finished"
+    if (state := standing.state if standing else "stopped") != "stopped":
+        return state
+    # After its last step, the job still publishes the model, which the cached list of models sees later.
+    place, jobs = model.place, find_running_jobs(model.workspace.home)
+    is_ending = any(one.writes_to(place.asset.key, None, place.folder) for one in jobs)
+    return "running" if is_ending or find_manifest(place.folder) else state
 
 
 def choose_columns(rows: Sequence[Row]) -> list[str]:
@@ -147,6 +165,7 @@ def filter_rows(rows: Sequence[Row], words: str) -> list[Row]:
 
     def describe(row: Row) -> str:
         marks = ["best"] * row.is_best + ["current"] * row.is_current + ["pinned"] * row.label.pinned
+        marks += (f"failed {name}" for name in row.failed_checks)
         return " ".join([row.model.name, row.label.name, row.label.note, row.state, *marks]).casefold()
 
     def matches(row: Row, word: str) -> bool:

@@ -10,13 +10,16 @@ from typing import Annotated, Any
 
 from fastapi import APIRouter, HTTPException, Query, Response
 
+from nextscale.assets.home.failed_checks import read_failed_checks
 from nextscale.infra.files import storage
 from nextscale.jobs.common.training.reporting.progress import CURVES, Standing, read_standing
 from nextscale.jobs.common.training.reporting.run_files import METRICS, name_of, sampled_steps, samples_at
 from nextscale.pipelines.pages.common.chart_lock import CHART_LOCK
+from nextscale.pipelines.pages.common.home_models import open_for_request
 from nextscale.pipelines.pages.site import Here, link
 from nextscale.pipelines.workspace.models.labels import get_title, read_labels, run_of
 from nextscale.pipelines.workspace.models.ranking import Losses, read_losses
+from nextscale.pipelines.workspace.models.resolve import stored_models
 from nextscale.pipelines.workspace.models.series import HELD_OUT_LOSS, LOSS, read_series
 
 Run = Annotated[str, Query(pattern=r"^[^.].*/[0-9a-f]{16}$")]
@@ -47,6 +50,11 @@ class TrainingSnapshot:
     def state(self) -> str:
         """The training's state: `finished`, `running`, `stopped` or `failed`."""
         return self.standing.state if self.standing else "finished"
+
+    @cached_property
+    def failed_checks(self) -> dict[str, str]:
+        """The reason for each blocking check that the finished training has failed, by the check's name."""
+        return read_failed_checks(self.folder.removesuffix(f"/checkpoints/{self.run}")).get(self.folder, {})
 
     @property
     def model(self) -> str | None:
@@ -98,19 +106,43 @@ def curve(site: Here, run: Run) -> Response:
 
 
 @routes.get("/samples")
-def list_samples(site: Here, run: Run, step: int | None = None) -> dict[str, Any]:
-    """Return the `steps` at which a training generated samples, and the `images` of one `step`.
+def list_samples(site: Here, run: Run, position: Annotated[int | None, Query(ge=0)] = None) -> dict[str, Any]:
+    """Return the `labels` of the steps with samples, and the `images` of the step at one `position`.
 
-    The default is the latest step. Each image is a pair of its prompt and its URL. An `unfinished` training
-    is running or can be resumed, so it may generate more.
+    The steps of the trainings that led to this one come first, and the default is the latest step. Each image
+    is a pair of its prompt and its URL. An `unfinished` training is running or can be resumed, so it may
+    generate more.
     """
     folder = folder_of(site, run)
-    steps, standing = sampled_steps(folder), read_standing(folder)
-    step = step if step in steps else max(steps, default=None)
-    prompts = [] if step is None else samples_at(folder, step)
-    images = [(one, link("/training/sample", run=run, step=step, number=n)) for n, one in enumerate(prompts)]
-    unfinished = bool(standing and standing.running) or TrainingSnapshot(folder, run).standing is not None
-    return {"steps": steps, "step": step, "images": images, "unfinished": unfinished}
+    steps = [*_list_earlier_steps(site, folder), *((folder, "", step) for step in sampled_steps(folder))]
+    position = len(steps) - 1 if position is None else min(position, len(steps) - 1)
+    images = []
+    if steps:
+        shown, _, step = steps[position]
+        prompts = enumerate(samples_at(shown, step))
+        images = [
+            (one, link("/training/sample", run=run_of(shown), step=step, number=n)) for n, one in prompts
+        ]
+    standing = read_standing(folder)
+    return {
+        "labels": [f"{stage} step {step:,}".strip() for _, stage, step in steps],
+        "position": position,
+        "images": images,
+        "unfinished": bool(standing and standing.running)
+        or TrainingSnapshot(folder, run).standing is not None,
+    }
+
+
+def _list_earlier_steps(site: Here, folder: str) -> list[tuple[str, str, int]]:
+    """Return the folder, the stage and the step of all samples of the trainings that led to a training."""
+    models = stored_models(open_for_request(site.home.last_look()))
+    chain = next((one.trainings()[:-1] for one in models if one.place.folder == folder), [])
+    return [
+        (one.place.folder, one.stage, step)
+        for one in chain
+        for step in sampled_steps(one.place.folder)
+        if step <= max(one.step, default=step)
+    ]
 
 
 @routes.get("/sample")

@@ -73,8 +73,8 @@ class MatchedCorrections:
     def add(self, family: Family, actions: Sequence[tuple[Kind, Mapping[str, Target]]]) -> None:
         """Add pending actions, whose records are given by their current sample ids.
 
-        An edited record is stored under the id of its earlier correction, so that the actions add up. A record
-        that was rejected for its text is kept once it gets a new text.
+        An edited record is stored under the id of its earlier correction, so that the actions add up.
+        A record that was rejected for its text is kept once it gets a new text.
 
         Raises:
             UserError: a text is empty once it is cleaned, or an action has too many records.

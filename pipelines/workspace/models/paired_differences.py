@@ -48,7 +48,7 @@ class PairedDifference:
         """Format the mean and its interval, as in `-0.031 (-0.060 to -0.002)`. "same" needs no numbers."""
         if self.verdict == "same":
             return ""
-        form = "+.4f" if 0 < abs(self.mean) < 0.005 else "+.3f"
+        form = "+z.4f" if 0 < abs(self.mean) < 0.005 else "+z.3f"
         ends = f" ({self.interval[0]:{form}} to {self.interval[1]:{form}})" if self.interval else ""
         return f"{self.mean:{form}}{ends}"
 

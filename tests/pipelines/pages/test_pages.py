@@ -98,7 +98,7 @@ def look_at_everything(visitor: Visitor) -> None:
             ), key
         if limits_of(stage):
             visitor.read(f"/thresholds/{key}")
-            assert "0 would be newly rejected, 0 newly kept" in (
+            assert "0 would be newly rejected, 0 would newly pass" in (
                 outcome := visitor.read(f"/thresholds/{key}/outcome")
             )
             assert all(stage.counts.rejected.get(reason, 0) == number for reason, number in counts(outcome))

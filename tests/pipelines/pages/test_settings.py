@@ -180,3 +180,8 @@ def test_the_nightly_time_outlasts_another_recipe(tmp_path, monkeypatch):
         visitor.post(addresses(page, "/start", "action")[1]).raise_for_status()
         after = read_recipe(visitor)
     assert (after.name, after.nightly) == ("folder", before.nightly)
+
+
+def test_a_missing_bracket_and_an_emptied_field_are_explained(visitor):
+    assert "[a cat, a dog]" in save(visitor, "evaluation.prompts", "a cat, a dog").text
+    assert "cannot be empty" in save(visitor, "nightly.timezone", "").text

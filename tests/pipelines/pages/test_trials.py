@@ -19,14 +19,19 @@ from tests.pipelines.pages.test_sweeps import trained as trained
 from tests.unfitted import begin
 
 import nextscale
+from nextscale.assets.checks import Verdict
 from nextscale.assets.execution import build as steps
 from nextscale.assets.planner.plan import statuses
 from nextscale.assets.planner.staleness_check import UP_TO_DATE, update_staleness_checks
+from nextscale.assets.train import training
+from nextscale.jobs.curate.corrections.log import Target
 from nextscale.pipelines.build_definitions import build_definitions
+from nextscale.pipelines.pages.training import watching
 from nextscale.pipelines.project import project_from_environment
+from nextscale.pipelines.workspace.data.matched_corrections import MatchedCorrections
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.models.experiments import is_experiment
-from nextscale.pipelines.workspace.models.labels import find_named_run
+from nextscale.pipelines.workspace.models.labels import find_named_run, run_of
 from nextscale.pipelines.workspace.models.resolve import find_stored
 
 pytestmark = pytest.mark.usefixtures("ray_session")
@@ -252,3 +257,70 @@ def test_a_typed_name_outlasts_the_choice_of_another_stage(home, browser, serve_
     wait_on_page(browser, lambda: browser.execute_script(is_loaded), "the other stage's form")
     values = [browser.find_element("name", one).get_property("value") for one in ("stage", "name", "note")]
     assert values == ["finetune", "mine", "a & b"]
+
+
+def test_a_failed_check_is_named_wherever_the_model_is_offered(home, in_process, monkeypatch):
+    monkeypatch.setattr(training, "_check_no_rise", lambda *_: Verdict(False, "the loss has risen"))
+    assert in_process(
+        "run", "--experiment", "--name=bad", "--select=training/finetune", f"--set={S}steps=2"
+    ).returncode
+    with visit(home) as visitor:
+        for name, has_failed in (("bad", True), ("first", False)):
+            pages = [visitor.read("/training/all", words=name), visitor.read("/training/model", name=name)]
+            pages += [visitor.read(f"/training/{action}", model=name) for action in ("current", "adopt")]
+            assert ["coarse_loss" in page for page in pages] == [has_failed] * 4
+    assert in_process("models").stdout.count("coarse_loss") == 1
+    assert "coarse_loss" in in_process("adopt", "bad", "--dry-run").stderr
+
+
+def test_a_continuation_takes_the_choices_of_the_launch_form(home, click):
+    before = read_state(home)[:2]
+    form = {"model": "last", "steps": 1, "name": "longer", "note": "one more", "skip_evaluation": "on"}
+    assert click("/training/continue", form | {"adopt": "false"}) == [0]
+    model = find_stored("longer", home, None)
+    assert (model.length, model.label.note, read_state(home)[:2]) == (3, "one more", before)
+
+
+def test_the_preview_of_another_start_names_the_packs_that_its_run_builds(home, click):
+    form, before = {"stage": "finetune", "start_from": "first", "steps": "1"}, list_outputs(home)
+    with visit(home) as visitor:
+        assert "Builds packs/finetune, training/finetune<" in visitor.read("/training/plan", **form)
+        refusal = visitor.get("/training/plan", params={"stage": "finetune", "mixture.t2i": "0"})
+        assert (refusal.is_success, ".yaml" in refusal.text, "--set" in refusal.text) == (False, False, False)
+    assert click("/training/launch", form) == [0]
+    built = {path.relative_to(home).parts[0] for path in list_outputs(home).keys() - before.keys()}
+    assert built == {"packs", "checkpoints"}
+
+
+def test_the_samples_of_a_model_start_with_those_of_the_stage_before(home, monkeypatch):
+    monkeypatch.setattr(watching, "sampled_steps", lambda _: [1])
+    monkeypatch.setattr(watching, "samples_at", lambda *_: {"a ring": "ring.png"})
+    first, last = (run_of(find_stored(name, home, None).place.folder) for name in ("first", "last"))
+    with visit(home) as visitor:
+        found = visitor.get("/training/samples", params={"run": last, "position": 0}).json()
+    assert found["labels"] == ["finetune step 1", "step 1"]
+    assert first[-16:] in found["images"][0][1]
+
+
+def test_an_earlier_model_shows_no_correction_that_it_never_read(home):
+    project = nextscale.Project(home=home)
+    row = project.catalogue("t2i/captioned").to_pylist()[0]
+    text = {f"{row['sample_id']:016x}": Target(name=row["source"], texts={0: "a new caption"})}
+    MatchedCorrections.of(resume(home)).add("t2i", [("text", text)])
+    project.apply_corrections()
+    with visit(home) as visitor:
+        for model, is_marked in (("first", False), ("", True)):
+            for page in ("data", "viewer"):
+                shown = visitor.read(f"/{page}/t2i/captioned", source=row["source"], model=model)
+                assert ("corrected: new text" in shown) == is_marked
+
+
+def test_pinning_keeps_a_typed_name_and_note(home, browser, serve_pages):
+    browser.get(f"{serve_pages(home)}/training/model?name=first")
+    browser.find_element("id", "name").send_keys("-one", Keys.ENTER)
+    sees(browser, ["first-one"])
+    assert not find_stored("first-one", home, None).label.pinned
+    browser.find_element("id", "note").send_keys("typed")
+    click_button(browser, "Pin")
+    sees(browser, ["Unpin"])
+    assert find_stored("first-one", home, None).label.note == "typed"

@@ -28,6 +28,17 @@ def test_a_stopped_training_has_a_button_to_resume_it(project):
     assert f'name="model" value="pretrain/{folder.name[:8]}">Resume<' in panel
 
 
+def test_a_training_that_waits_to_resume_is_queued_once(project, monkeypatch):
+    monkeypatch.setattr("nextscale.pipelines.pages.training.launch_queue.LaunchQueue.advance", lambda _: None)
+    form = {"model": f"pretrain/{project.interrupt_last_training().name[:8]}"}
+    with visit(project.home) as visitor:
+        assert ">Resume<" in visitor.read("/training")
+        for _ in range(2):
+            page = visitor.post("/training/continue", data=form).raise_for_status().text
+        assert (">Resume<" in page, "resuming" in page) == (False, True)
+        assert len(visitor.site.commands.queue.read()) == 1
+
+
 def test_a_stopped_command_gives_no_advice_for_a_terminal(project, monkeypatch):
     told = Told("nextscale run", "interrupted: run the same command again to continue", 130)
     monkeypatch.setattr("nextscale.pipelines.pages.common.commands.Commands.told", lambda _: told)
