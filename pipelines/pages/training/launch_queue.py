@@ -52,7 +52,7 @@ def _is_made_good(entry: QueueEntry, succeeded: QueueEntry) -> bool:
     if entry.state != "failed" or entry.action != succeeded.action:
         return False
     is_everything = succeeded.action == "build" and not succeeded.target
-    return is_everything or (entry.target, entry.given) == (succeeded.target, succeeded.given)
+    return is_everything or (entry.description, entry.name) == (succeeded.description, succeeded.name)
 
 
 class LaunchQueue:

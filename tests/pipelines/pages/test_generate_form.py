@@ -1,7 +1,7 @@
 """The Generate page's form keeps typed text, and says when it cannot do what was asked."""
 
 import pytest
-from PIL import Image
+from PIL import Image, ImageDraw
 from selenium.webdriver import ActionChains
 from tests.pipelines.browser import browser as browser
 from tests.pipelines.browser import sees, wait_on_page
@@ -57,3 +57,15 @@ def test_a_double_click_asks_for_one_image(form):
     ActionChains(form).double_click(form.find_element("id", "go")).perform()
     wait_on_page(form, lambda: form.execute_script("return sent"), "the request")
     assert form.execute_script("return submitted") == 1
+
+
+def test_an_image_is_described_in_text(home, browser, serve_pages, tmp_path):
+    image = Image.new("RGB", (32, 32))
+    ImageDraw.Draw(image).ellipse((8, 8, 24, 24), fill=(230, 30, 30))
+    image.save(tmp_path / "circle.png")
+    browser.get(f"{serve_pages(home)}/draw?model=builtin")
+    browser.find_element("name", "prompt").send_keys("Describe this image.")
+    browser.find_element("id", "files").send_keys(str(tmp_path / "circle.png"))
+    browser.find_element("id", "answer").click()
+    sees(browser, ["Finished."])
+    assert "red circle" in browser.find_element("css selector", "#drawings .text").text

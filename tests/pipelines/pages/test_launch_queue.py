@@ -178,7 +178,7 @@ def test_a_queue_that_came_with_the_home_can_do_no_more_than_the_forms(home, for
 
 def test_a_failed_request_leaves_once_the_same_one_has_succeeded(home):
     with serve(home) as queue:
-        for number, (name, steps, code) in enumerate([("a", 1, 1), ("b", 2, 1), ("c", 1, 0)], 1):
+        for number, (name, steps, code) in enumerate([("a", 1, 1), ("b", 2, 1), ("a", 1, 0)], 1):
             queue.submit([request(home, name, steps=steps)])
             started(home, number)
             end(home, queue, code)

@@ -260,7 +260,10 @@ def test_a_typed_name_outlasts_the_choice_of_another_stage(home, browser, serve_
 
 
 def test_a_failed_check_is_named_wherever_the_model_is_offered(home, in_process, monkeypatch):
-    monkeypatch.setattr(training, "_check_no_rise", lambda *_: Verdict(False, "the loss has risen"))
+    def check(output, *_):
+        return Verdict(output.settings.stage.steps != 2, "the loss has risen")
+
+    monkeypatch.setattr(training, "_check_no_rise", check)
     assert in_process(
         "run", "--experiment", "--name=bad", "--select=training/finetune", f"--set={S}steps=2"
     ).returncode
