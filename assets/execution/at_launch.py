@@ -12,7 +12,13 @@ from typing import Any
 import dagster as dg
 from pydantic import ValidationError
 
-from nextscale.assets.execution.launch_numbers import NUMBER, WHOLE_NUMBER, config_type
+from nextscale.assets.execution.launch_numbers import (
+    FROM_RECIPE,
+    NUMBER,
+    NUMBER_OR_RECIPE,
+    WHOLE_NUMBER_OR_RECIPE,
+    config_type,
+)
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.infra.errors import UserError
@@ -28,17 +34,19 @@ _WITH_HYPERPARAMETERS = (
     "the run a trial: the home's recipe and its current model stay as they are, unless you set `adopt`."
 )
 _HYPERPARAMETERS: dict[str, tuple[Any, str]] = {
-    "learning_rate": (NUMBER, "Peak learning rate."),
-    "steps": (WHOLE_NUMBER, "Optimizer steps."),
+    "learning_rate": (NUMBER_OR_RECIPE, "Peak learning rate."),
+    "steps": (WHOLE_NUMBER_OR_RECIPE, "Optimizer steps."),
     "mixture": ({str: NUMBER}, "The relative share of tokens of each family."),
-    "lora_rank": (WHOLE_NUMBER, "Train a LoRA of this rank; 0: all weights."),
+    "lora_rank": (WHOLE_NUMBER_OR_RECIPE, "Train a LoRA of this rank; 0: all weights."),
     "start_from": (str, "A model or checkpoint, such as `STAGE/4f0c2a19@best`; empty: the default."),
 }
 """The type and description of each hyperparameter that the launchpad accepts.
 
-Each defaults to null, which keeps the recipe's value. The launchpad lists only fields that have a default,
-and the recipe's own value would overwrite a recipe that has changed since Dagster loaded it.
+The launchpad lists only fields whose default is not null. The numbers default to the word `recipe`, because
+their values would overwrite a recipe that has changed since Dagster loaded it.
 """
+
+_NUMBERS = ("learning_rate", "steps", "lora_rank")
 
 _TRIAL_FIELDS = {
     "name": dg.Field(str, default_value="", description="A name for the model, which Compare shows."),
@@ -70,9 +78,8 @@ def form(asset: JobAsset, recipe: Recipe, hyperparameters: bool = False) -> dg.F
     if not hyperparameters or name != "stage":
         return dg.Field(fields, description=HELP)
     for key, (kind, about) in _HYPERPARAMETERS.items():
-        fields[key] = dg.Field(
-            dg.Noneable(kind), default_value=None, description=f"{about} Null: the recipe's."
-        )
+        default: dict[str, Any] = {"default_value": FROM_RECIPE} if key in _NUMBERS else {}
+        fields[key] = dg.Field(kind, is_required=False, description=about, **default)
     return dg.Field(fields | _TRIAL_FIELDS, description=_WITH_HYPERPARAMETERS)
 
 
@@ -84,7 +91,12 @@ def read_config(project: Project, run_config: Mapping[str, Any], stage: str) -> 
 
 def read_hyperparameters(config: Mapping[str, Any]) -> dict[str, Any]:
     """Return the hyperparameters among the launchpad's entries for one training."""
-    return {key: _convert(key, config[key]) for key in _HYPERPARAMETERS if config.get(key) is not None}
+    given = (key for key in _HYPERPARAMETERS if key in config)
+    return {
+        key: _convert(key, config[key])
+        for key in given
+        if not (key in _NUMBERS and config[key] == FROM_RECIPE)
+    }
 
 
 def _convert(key: str, value: Any) -> Any:

@@ -37,6 +37,16 @@ def _parse_integer(value: Any) -> int:
 NUMBER = ConvertedType("Number", _parse_float)
 WHOLE_NUMBER = ConvertedType("WholeNumber", _parse_integer)
 
+FROM_RECIPE = "recipe"
+"""The word that leaves a hyperparameter at the recipe's value."""
+
+NUMBER_OR_RECIPE = ConvertedType(
+    "NumberOrRecipe", lambda one: one if one == FROM_RECIPE else _parse_float(one)
+)
+WHOLE_NUMBER_OR_RECIPE = ConvertedType(
+    "WholeNumberOrRecipe", lambda one: one if one == FROM_RECIPE else _parse_integer(one)
+)
+
 
 def config_type(annotation: Any) -> Any:
     """Return the launchpad's config type for a `float`, `int`, `str` or `bool` field, optional or not."""

@@ -20,7 +20,9 @@ from tests.unfitted import begin
 
 import nextscale
 from nextscale.assets.checks import Verdict
+from nextscale.assets.execution import at_launch
 from nextscale.assets.execution import build as steps
+from nextscale.assets.graph import job_assets
 from nextscale.assets.planner.plan import statuses
 from nextscale.assets.planner.staleness_check import UP_TO_DATE, update_staleness_checks
 from nextscale.assets.train import training
@@ -327,3 +329,12 @@ def test_pinning_keeps_a_typed_name_and_note(home, browser, serve_pages):
     click_button(browser, "Pin")
     sees(browser, ["Unpin"])
     assert find_stored("first-one", home, None).label.note == "typed"
+
+
+def test_the_launchpad_lists_the_hyperparameters_and_they_change_nothing_until_edited(home, launchpad):
+    workspace, before = resume(home), list_outputs(home)
+    asset = next(one for one in job_assets(workspace.recipe) if one.key == "training/finetune")
+    defaults = at_launch.form(asset, workspace.recipe, hyperparameters=True).default_value
+    assert None not in [defaults[key] for key in ("learning_rate", "steps", "name", "note")]
+    launchpad(**defaults)
+    assert list_outputs(home) == before
