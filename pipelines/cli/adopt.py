@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import sys
 from typing import Annotated
 
 import typer
@@ -44,9 +45,9 @@ def adopt(
     from nextscale.pipelines.workspace.models.resolve import find_stored, stored_models
 
     stored = find_stored(model, home, None, finished=False)
+    for check, why in read_failed_checks(stored.workspace.home).get(stored.place.folder, {}).items():
+        print(printable(f"warning: {stored.title} has failed the check {check}: {why}"), file=sys.stderr)
     with stdout_to_stderr():
-        for check, why in read_failed_checks(stored.workspace.home).get(stored.place.folder, {}).items():
-            print(printable(f"warning: {stored.title} has failed the check {check}: {why}"))
         changes = adopt_model(stored, keep_settings, dry_run)
     for key, value in changes.items():
         print(escape_controls(f"{key}: {format_yaml(value)}"))

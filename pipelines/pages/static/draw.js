@@ -181,8 +181,8 @@ function readDataUrl(file) {
   return new Promise((resolve) => Object.assign(new FileReader(), { onload: ({ target }) => resolve(target.result) }).readAsDataURL(file));
 }
 
-/** Show each model's text answer to a prompt and the input images. The history keeps only images. */
-async function answer(models, { prompt, seed, temperature }) {
+/** Show each model's text answer to a prompt and the input images. By default, it is the likeliest text. */
+async function answer(models, { prompt, seed, temperature = 0 }) {
   const files = inputs;
   const images = (await Promise.all(files.map(readDataUrl))).map((url) => ({ type: "image_url", image_url: { url } }));
   const messages = [{ role: "user", content: [...images, { type: "text", text: prompt }] }];

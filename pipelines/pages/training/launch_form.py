@@ -63,7 +63,7 @@ def check_entry(workspace: Workspace, entry: QueueEntry) -> Launch:
         # The error's own place is a line of the recipe, or `--set`, but the form's values have caused it.
         field = next((name for name in given if name in error.what), next(iter(given), error.where))
         what = re.sub(rf"^stages\.{re.escape(entry.target)}(\.{field})?: ", "", error.what)
-        raise UserError(what, field, error.fix) from error
+        raise UserError(what.removeprefix(f"{field}: "), field, error.fix) from error
     return check_request(trial, entry.build_request(trial.recipe))
 
 

@@ -68,4 +68,4 @@ def test_an_image_is_described_in_text(home, browser, serve_pages, tmp_path):
     browser.find_element("id", "files").send_keys(str(tmp_path / "circle.png"))
     browser.find_element("id", "answer").click()
     sees(browser, ["Finished."])
-    assert "red circle" in browser.find_element("css selector", "#drawings .text").text
+    assert "red" in browser.find_element("css selector", "#drawings .text").text

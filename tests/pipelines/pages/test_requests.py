@@ -97,6 +97,8 @@ def test_a_faulty_request_gets_the_same_refusal_everywhere(
     begin(home, None, settings)
     before = read_state(home), list_outputs(home)
     refusals = [launch({"learning_rate": 1e-5, **given}, label) for launch in interfaces]
+    # The form names its field in place of the recipe's line.
+    refusals = [one.rpartition("stages.finetune: ")[2] for one in refusals]
     assert refusals == [refusals[0]] * 4
     assert words in refusals[0]
     assert (read_state(home), list_outputs(home)) == before
