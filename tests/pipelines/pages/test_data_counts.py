@@ -3,6 +3,7 @@
 import json
 import re
 import shutil
+from pathlib import Path
 
 import pytest
 from tests.pipelines.browser import browser as browser
@@ -157,3 +158,13 @@ def test_the_last_export_says_what_it_holds_and_when_it_is_out_of_date(visitor):
     nextscale.Project(None, visitor.site.home.uri, ["curation.t2i.filters.min_side=70"]).run("t2i/corrected")
     page = visitor.read("/dataset/t2i")
     assert ("4 of the 6 records" in page, "out of date" in page, "All 5" in page) == (True, True, True)
+
+
+@pytest.mark.parametrize("size", [0, 18])
+def test_a_truncated_list_of_drops_is_named_with_a_remedy_that_works(visitor, size):
+    (path,) = Path(visitor.site.home.uri).glob("raw/t2i/current/*.json")
+    path.write_bytes(path.read_bytes()[:size])
+    with pytest.raises(nextscale.UserError, match=f"{path.name}: the list of drops is damaged. Remove"):
+        curate(visitor)
+    path.unlink()
+    assert curate(visitor) == 6

@@ -71,7 +71,7 @@ def test_a_run_owns_what_it_changes_and_all_after_it(tmp_path):
     ("more", "line", "message"),
     [
         ("variants:\n  a: {}", 2, "variants.a: does not differ from the baseline"),
-        ("variants:\n  a:", 2, "does not differ"),
+        ("variants:\n  a: null", 2, "does not differ"),
         ("variants:\n  a: {model.preset: tiny}", 2, "variants.a: has the same outputs as the baseline"),
         ("variants:\n  a: {model.separate_heads: false}", 2, "same outputs as the baseline"),
         ("variants:\n  a: {stages.alignment.checkpoint_every: 3}", 2, "same outputs as the baseline"),
