@@ -304,12 +304,12 @@ def is_leftover(path: str) -> bool:
 
     This covers hidden files and folders, including unfinished writes. It also covers everything that
     operating systems, file servers and archivers add: `._a.jpg`, `__MACOSX/`, `Thumbs.db`, `PaxHeaders/`,
-    `lost+found/`, recycle bins and snapshots. The folder `.nextscale` counts as user data, because people
-    keep their own files in it too.
+    `lost+found/`, Office's lock files, recycle bins and snapshots. The folder `.nextscale` counts as user
+    data, because people keep their own files in it too.
     """
     return any(
         (part.startswith(".") and part.strip(".") not in ("", "nextscale"))
-        or part.startswith("PaxHeader")
+        or part.startswith(("PaxHeader", "~$"))
         or part.lower() in _LEFTOVERS
         for part in path.split("/")
     )

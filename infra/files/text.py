@@ -11,6 +11,10 @@ _WIDE = ("utf-16", "utf-16-le", "utf-16-be", "utf-32")
 _WINDOWS = tuple(f"cp{number}" for number in (*range(1250, 1258), 874, 932, 949))
 _CODE_PAGES = (*_WINDOWS, "gb18030", "big5", "koi8-r", "mac-roman")
 """The code pages that are considered. Each further one would make short texts more ambiguous."""
+_DOUBLE_BYTE = ("gb18030", "big5", "cp932", "cp949")
+_UTF8_BY_CHANCE = re.compile(r"[\x80-\u07ff]{1,6}\s*")
+"""The pattern of what a few characters in a double-byte code page give if they happen to be valid UTF-8."""
+_SHORT_BYTES = 200
 _LINE_END = re.compile(r"\r*\n|\r")
 
 
@@ -32,8 +36,16 @@ def decode_text(data: bytes) -> str:
     return data.decode(wide_encoding(data) or "utf-8-sig")
 
 
-def decode_file(data: bytes) -> str:
+def is_legacy(data: bytes) -> bool:
+    """Return whether a text file is in none of the encodings of Unicode."""
+    return _try_decode(data, "utf-8") is None and not wide_encoding(data)
+
+
+def decode_file(data: bytes, neighbours: Callable[[], bytes] = bytes) -> str:
     """Decode a text file as UTF-8, UTF-16 or UTF-32, or else in its likeliest legacy code page.
+
+    A few words do not show their code page. A short file gets that of the text that `neighbours` returns, if
+    there is any.
 
     Raises:
         UnicodeDecodeError: no encoding fits. `start` is the offset of the first bad line.
@@ -41,14 +53,18 @@ def decode_file(data: bytes) -> str:
     if wide_encoding(data):
         return decode_text(data)
     with suppress(UnicodeDecodeError):
-        return decode_text(data)
+        if not (_UTF8_BY_CHANCE.fullmatch(text := decode_text(data)) and (sample := neighbours())):
+            return text
+        code_page = detect_encoding(sample, _CODE_PAGES)
+        return (code_page in _DOUBLE_BYTE and _try_decode(data, code_page)) or text
     offset = len(codecs.BOM_UTF8) if data.startswith(codecs.BOM_UTF8) else 0
-    decode, lines = line_decoder(data[offset:]), []
+    sample = neighbours() if len(data) < _SHORT_BYTES else b""
+    decode, lines = line_decoder(sample or data[offset:]), []
     for line in data[offset:].splitlines(keepends=True):
-        if (text := decode(line)) is None:
+        if (decoded := decode(line)) is None:
             reason = "not UTF-8, and the encoding cannot be detected"
             raise UnicodeDecodeError("utf-8", data, offset, offset + len(line), reason)
-        lines.append(text)
+        lines.append(decoded)
         offset += len(line)
     return "".join(lines)
 

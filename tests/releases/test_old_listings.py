@@ -9,6 +9,7 @@ from functools import partial
 import pytest
 from ingest.sources.listed_files import lines, put, strip_to_old_home
 from small_project import small_recipe
+from tests.jobs.ingest.sources.test_as_saved import workbook
 from tests.pipelines.inbox import add_images, encode_image
 from tests.unfitted import begin
 
@@ -185,6 +186,19 @@ def test_a_listing_that_missed_the_splits_does_not_stay(tmp_path, monkeypatch, c
     strip_to_old_home(tmp_path / "old")
     assert list_in("old") == list_in("old") == list_in("new") != stored
     assert caplog.text.count("may have trained on its test data") == 1
+
+
+@pytest.mark.parametrize("stays", [True, False])
+def test_a_workbooks_listing_stays_only_while_its_rows_keep_their_offsets(tmp_path, monkeypatch, stays):
+    put(tmp_path / "in", {"rows.xlsx": workbook([["text", "n"], ["a kite", 1]])})
+    recipe = small_recipe(f"sources.text={{kind: table, uri: {tmp_path}/in, columns: {{text: text}}}}")
+    with monkeypatch.context() as patch:
+        patch.setattr(selection, "is_workbook", lambda _uri: stays)
+        discover(recipe, home := str(tmp_path / "home"), ["text"])
+    stored = raw_outputs(recipe, home, "text")
+    strip_to_old_home(tmp_path / "home")
+    discover(recipe, home, ["text"])
+    assert (raw_outputs(recipe, home, "text") == stored) == stays
 
 
 def test_a_vault_keeps_the_listing_that_lacks_the_images_of_short_links(tmp_path, monkeypatch):

@@ -64,7 +64,7 @@ from nextscale.jobs.ingest.sources.survey.tree import Tree
 
 VERSION = "2"
 
-READERS_VERSION = 3
+READERS_VERSION = 4
 """The version of the code that lists files. Raise it if a reader lists any unchanged source differently.
 
 It enters no fingerprint. A reader must still read the shards that its older versions have listed.
@@ -143,7 +143,7 @@ class _OlderListing:
 
     @cached_property
     def has_wrong_splits(self) -> bool:
-        """Whether the current readers give any stored file, or its rows, another split."""
+        """Whether the current readers give any stored file, or its rows, another split or other positions."""
         if isinstance(self.new, UserError):
             return False
         then, now = _index_splits(self.stored.shards), _index_splits(self.new.shards)
@@ -215,9 +215,9 @@ class _OlderListing:
 
 
 def _index_splits(shards: Sequence[Shard]) -> dict[str, tuple[object, ...]]:
-    """Return the split of each listed file and the rule for the splits of its rows, by the file's name."""
+    """Return each listed file's split, the rule for the splits of its rows, and its conversion, by name."""
     facts = ((file.uri, facts_of(file)) for shard in shards for file in shard.files)
-    return {name: (one.get("split", ""), one.get("split_by")) for name, one in facts}
+    return {name: (one.get("split", ""), one.get("split_by"), one.get("conversion")) for name, one in facts}
 
 
 def raw_asset(family: str) -> str:
@@ -267,8 +267,8 @@ def discover(
             _require_mounted_folders(recipe, home, family, result.entries)
             if older and corrected and older.has_wrong_splits:
                 _LOG.warning(
-                    "an older reader missed splits of sources.%s, so earlier models may have trained on its "
-                    "test data. The source is listed again",
+                    "an older reader misread the splits or a workbook of sources.%s, so earlier models may "
+                    "have trained on its test data. The source is listed again",
                     family,
                 )
             _publish_source(home, family, source, result, corrected)

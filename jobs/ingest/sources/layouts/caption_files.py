@@ -3,13 +3,15 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
+from itertools import islice
 
 from nextscale.infra.files.git_lfs import POINTER
-from nextscale.infra.files.text import decode_file
+from nextscale.infra.files.text import decode_file, is_legacy
 from nextscale.jobs.ingest.sources import MAX_CAPTION_BYTES
 from nextscale.jobs.ingest.sources.names import CAPTIONS, PICTURES, VIDEOS, split
 
+_SEARCHED_FILES, _JOINED_FILES = 4096, 128
 _NUMBER = re.compile(r"[-+]?(\d+(\.\d*)?|\.\d+)([eE][-+]?\d+)?")
 _BOX_HEADER = re.compile(r"(imagesource|gsd):.*")
 
@@ -52,13 +54,21 @@ def holds_boxes(text: str) -> bool:
     return bool(rows) and all(4 <= count >= len(row) - 1 for row, count in zip(rows, numbers, strict=True))
 
 
-def decode_caption(data: bytes) -> tuple[str | None, str | None]:
-    """Decode a caption file with `decode_file`. Return `(text, None)`, or `(None, problem)` if unusable."""
+def join_captions(files: Iterable[bytes]) -> bytes:
+    """Join the first caption files of a folder or a tar that are not Unicode, to show their code page."""
+    return b"\n".join(islice(filter(is_legacy, islice(files, _SEARCHED_FILES)), _JOINED_FILES))
+
+
+def decode_caption(data: bytes, neighbours: Callable[[], bytes] = bytes) -> tuple[str | None, str | None]:
+    """Decode a caption file with `decode_file`. Return `(text, None)`, or `(None, problem)` if unusable.
+
+    `neighbours` returns the captions that were saved with this one, from `join_captions`.
+    """
     if len(data) > MAX_CAPTION_BYTES:
         return None, "caption_long"
     if data.startswith(POINTER):
         return None, "git_lfs_pointer"
     try:
-        return decode_file(data), None
+        return decode_file(data, neighbours), None
     except UnicodeDecodeError:
         return None, "caption_not_utf8"

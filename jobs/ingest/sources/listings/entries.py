@@ -58,6 +58,8 @@ class Facts(TypedDict, total=False):
     It is empty for plain training data.
     """
     split_by: SplitRule
+    conversion: int
+    """The version of a workbook's conversion to CSV, on which the positions and names of its rows depend."""
     offset: int
     """The offset of the first row of a piece of a large file, in bytes; see `large_files`."""
     zip: list[Any]

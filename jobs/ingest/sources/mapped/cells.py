@@ -13,6 +13,7 @@ from typing import Any
 
 from nextscale.jobs.ingest.sources import caption_text, json_caption
 from nextscale.jobs.ingest.sources.names import PICTURES, split
+from nextscale.jobs.ingest.sources.selection.split_names import find_tagged_split
 from nextscale.jobs.ingest.sources.tabular.columns import column_key
 
 Media = bytes | str
@@ -97,6 +98,12 @@ def as_caption(value: Any) -> tuple[str | None, str | None]:
 def as_label(value: Any) -> str | None:
     """Convert a cell to a name, such as that of a subset. Return None if it holds no text or integer."""
     return str(value) if type(value) is int else as_caption(value)[0] or None
+
+
+def as_split(value: Any) -> str | None:
+    """Convert a cell to the name of a split, as `as_label` does. A list gives the tag that names a split."""
+    tags = parse_nested(value)
+    return (find_tagged_split(tags) if isinstance(tags, list) else None) or as_label(value)
 
 
 def as_media(value: Any) -> list[Media | None]:

@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import json
 import math
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import replace
+from functools import cache, partial
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
@@ -18,7 +20,7 @@ from nextscale.infra.files.git_lfs import POINTER, pointer_error
 from nextscale.infra.files.storage import FileInfo
 from nextscale.jobs.common.runtime.ahead import Load, ahead
 from nextscale.jobs.ingest.sources import MAX_CAPTION_BYTES, UNREADABLE, Record, json_caption
-from nextscale.jobs.ingest.sources.layouts.caption_files import decode_caption, holds_boxes
+from nextscale.jobs.ingest.sources.layouts.caption_files import decode_caption, holds_boxes, join_captions
 from nextscale.jobs.ingest.sources.layouts.folder_listing import recognise
 from nextscale.jobs.ingest.sources.layouts.groups import Group, folder_of, groups_of
 from nextscale.jobs.ingest.sources.layouts.kohya import captions_in, is_kohya
@@ -38,7 +40,7 @@ from nextscale.jobs.ingest.sources.listings.changed_files import (
 )
 from nextscale.jobs.ingest.sources.listings.entries import facts_of
 from nextscale.jobs.ingest.sources.listings.listing import Listing
-from nextscale.jobs.ingest.sources.names import PICTURES, split
+from nextscale.jobs.ingest.sources.names import CAPTIONS, PICTURES, split
 from nextscale.jobs.ingest.sources.settings import FolderSource
 from nextscale.jobs.ingest.sources.shards import Shard
 from nextscale.jobs.ingest.sources.tabular.values import canonical
@@ -46,6 +48,9 @@ from nextscale.jobs.ingest.sources.tabular.values import canonical
 WANTED = "images"
 
 _CAPTION_KEYS = ("caption", "text", "prompt")
+
+_Neighbours = Callable[[str], bytes]
+"""A function that joins a shard's caption files in one folder, to show their code page."""
 
 
 def list_shards(
@@ -92,8 +97,12 @@ def read(
 ) -> Iterator[Record]:
     """Yield a shard's records with their image bytes, restricted to `wanted` if that is given."""
 
+    neighbours = cache(partial(_join_captions, shard))
+
     def read_one(pair: tuple[FileInfo, Group]) -> Record:
-        record = _describe_file(*pair, max_bytes, source.caption_key, is_reread=wanted is not None)
+        record = _describe_file(
+            *pair, max_bytes, source.caption_key, neighbours, is_reread=wanted is not None
+        )
         return with_content(record, pair[0])
 
     # A store needs a request for each file, so several files are read at once.
@@ -118,8 +127,9 @@ def describe(
     Raises:
         UserError: a caption file is a Git LFS pointer.
     """
+    neighbours = cache(partial(_join_captions, shard))
     for file, group in _list_media(shard, wanted, kind):
-        yield _describe_file(file, group, max_bytes, caption_key, is_reread=wanted is not None)
+        yield _describe_file(file, group, max_bytes, caption_key, neighbours, is_reread=wanted is not None)
 
 
 def _list_media(
@@ -130,7 +140,13 @@ def _list_media(
 
 
 def _describe_file(
-    file: FileInfo, group: Group, max_bytes: int, caption_key: str | None, *, is_reread: bool
+    file: FileInfo,
+    group: Group,
+    max_bytes: int,
+    caption_key: str | None,
+    neighbours: _Neighbours,
+    *,
+    is_reread: bool,
 ) -> Record:
     """Build the record of an image or video file, with its caption and metadata but without its bytes.
 
@@ -140,7 +156,7 @@ def _describe_file(
     """
     sidecar = group.sidecar_of(file)
     try:
-        record = _record(file, group, max_bytes)
+        record = _record(file, group, max_bytes, neighbours)
         record = _with_sidecar(record, sidecar, caption_key) if sidecar and not record.reason else record
     except UserError as error:
         if not is_missing_file(error):
@@ -153,7 +169,7 @@ def _describe_file(
     return make_changed_record(Record, file.uri) if is_resized else record
 
 
-def _record(file: FileInfo, group: Group, max_bytes: int) -> Record:
+def _record(file: FileInfo, group: Group, max_bytes: int, neighbours: _Neighbours) -> Record:
     facts, folder = facts_of(file), folder_of(file)
     if "reason" in facts:
         return Record(file.uri, group=folder, reason=facts["reason"], detail=facts["detail"])
@@ -168,7 +184,7 @@ def _record(file: FileInfo, group: Group, max_bytes: int) -> Record:
     if len(group.endings) > 1:
         sharing = {split(other.uri)[1] for other in group.media if group.caption_of(other) == own}
         record = replace(record, detail=f"shares the caption {own.uri}" if len(sharing) > 1 else None)
-    return _with_caption(record, own)
+    return _with_caption(record, own, neighbours)
 
 
 def _with_sidecar(record: Record, file: FileInfo, caption_key: str | None) -> Record:
@@ -194,7 +210,17 @@ def _with_sidecar(record: Record, file: FileInfo, caption_key: str | None) -> Re
     return replace(record, metadata=canonical(json.loads(record.metadata or "{}") | values))
 
 
-def _with_caption(record: Record, file: FileInfo) -> Record:
+def _join_captions(shard: Shard, folder: str) -> bytes:
+    def read_all() -> Iterator[bytes]:
+        for file in shard.files:
+            if split(file.uri)[1] in CAPTIONS and folder_of(file) == folder:
+                with suppress(DamagedZipError, UserError):  # Its own record reports that.
+                    yield read_file(file, MAX_CAPTION_BYTES)
+
+    return join_captions(read_all())
+
+
+def _with_caption(record: Record, file: FileInfo, neighbours: _Neighbours) -> Record:
     try:
         # One byte over the limit is enough to detect a file that is too long.
         data = read_file(file, MAX_CAPTION_BYTES + 1)
@@ -202,7 +228,7 @@ def _with_caption(record: Record, file: FileInfo) -> Record:
         return replace(record, caption_problem="caption_invalid")
     if data.startswith(POINTER) and not name_in_archive(file):
         raise pointer_error(file.uri)
-    text, problem = decode_caption(data)
+    text, problem = decode_caption(data, partial(neighbours, folder_of(file)))
     if text is None:
         return replace(record, caption_problem=problem)
     if holds_boxes(text):

@@ -19,7 +19,7 @@ import os
 import re
 import tarfile
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
 from functools import cache, partial
@@ -33,7 +33,12 @@ from nextscale.infra.files.checked_tars import find_end
 from nextscale.infra.files.storage import FileInfo
 from nextscale.jobs.ingest.sources import MAX_CAPTION_BYTES, Record, json_caption
 from nextscale.jobs.ingest.sources.files import codec_of
-from nextscale.jobs.ingest.sources.layouts.caption_files import decode_caption, holds_boxes, named_after
+from nextscale.jobs.ingest.sources.layouts.caption_files import (
+    decode_caption,
+    holds_boxes,
+    join_captions,
+    named_after,
+)
 from nextscale.jobs.ingest.sources.layouts.member_offsets import Offsets, publish_offsets
 from nextscale.jobs.ingest.sources.layouts.sidecars import parse_sidecar
 from nextscale.jobs.ingest.sources.layouts.tar_links import MAX_HELD_BYTES, Links
@@ -113,6 +118,7 @@ def read(
     offsets: Offsets = {}
     members = _members(uri, kind, max_bytes, wanted, offsets if kind == PICTURES else None)
     find_strays = cache(partial(_find_strays, uri, kind))
+    neighbours = cache(partial(_join_captions, uri, kind))
     seen: set[str] = set()
     for key, group in groupby(members, key=lambda member: member.key):
         repeated = key in seen
@@ -123,7 +129,7 @@ def read(
                     continue  # This caption is used when its image is reached.
                 names = strays if is_whole else dict.fromkeys([key, *(one.name for one in images)])
                 part = [one for name in names for one in strays.get(name, ())] + part
-            for record in _records(part, repeated, source):
+            for record in _records(part, repeated, source, neighbours):
                 if wanted is None or record.source in wanted:
                     yield record
             seen.add(key)
@@ -163,6 +169,10 @@ def _find_strays(uri: str, kind: frozenset[str]) -> dict[str, dict[str, list[_Me
     return {key: members for key, members in captions.items() if key in pictured}
 
 
+def _join_captions(uri: str, kind: frozenset[str]) -> bytes:
+    return join_captions(one.data for one in _members(uri, kind, 0, frozenset()) if one.data)
+
+
 def _is_unpaired(members: list[_Member], kind: frozenset[str]) -> bool:
     """Return whether a key's members are images without a caption, or captions without an image."""
     has_caption = any(member.ending in _CAPTIONS for member in members)
@@ -177,7 +187,9 @@ def _ending(member: _Member) -> str:
     return member.ending
 
 
-def _records(members: list[_Member], repeated: bool, source: WebDatasetSource) -> Iterator[Record]:
+def _records(
+    members: list[_Member], repeated: bool, source: WebDatasetSource, neighbours: Callable[[], bytes]
+) -> Iterator[Record]:
     """Yield the image records for the tar members that share one WebDataset key (sample name).
 
     If the last member is damaged, a single record for the damage replaces all members with that member's
@@ -185,14 +197,16 @@ def _records(members: list[_Member], repeated: bool, source: WebDatasetSource) -
     """
     last = members[-1]
     if last.reason not in _DAMAGE:
-        yield from _pictures(members, repeated, source)
+        yield from _pictures(members, repeated, source, neighbours)
         return
     if whole := [member for member in members if member.name != last.name]:
-        yield from _pictures(whole, repeated, source)
+        yield from _pictures(whole, repeated, source, neighbours)
     yield Record(last.place, reason=last.reason, detail=last.detail)
 
 
-def _pictures(group: list[_Member], repeated: bool, source: WebDatasetSource) -> Iterator[Record]:
+def _pictures(
+    group: list[_Member], repeated: bool, source: WebDatasetSource, neighbours: Callable[[], bytes]
+) -> Iterator[Record]:
     """Yield a record for each image of one key. Extra images are rejected as `duplicate_key`."""
     found = of_kind(_kind(source), group, _ending)
     if repeated:
@@ -222,7 +236,7 @@ def _pictures(group: list[_Member], repeated: bool, source: WebDatasetSource) ->
         yield Record(
             member.place,
             member.data,
-            *_caption(own, source.caption_key),
+            *_caption(own, source.caption_key, neighbours),
             reason=member.reason,
             detail=member.detail or (mark if is_shared else None),
             metadata=_metadata(member, group, source.caption_key),
@@ -261,12 +275,14 @@ def _caption_member(picture: _Member, group: list[_Member], endings: Collection[
     return min(captions, key=rank, default=None)
 
 
-def _caption(member: _Member | None, caption_key: str) -> tuple[str | None, str | None]:
+def _caption(
+    member: _Member | None, caption_key: str, neighbours: Callable[[], bytes]
+) -> tuple[str | None, str | None]:
     if member is None:
         return None, None
     if member.data is None:
         return None, "caption_invalid"
-    text, problem = decode_caption(member.data)
+    text, problem = decode_caption(member.data, neighbours)
     if text is None or member.ending != "json":
         return None if text and holds_boxes(text) else text, problem
     try:

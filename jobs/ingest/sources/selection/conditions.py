@@ -75,7 +75,7 @@ def _find_expectation(condition: Condition, value: Any) -> str | None:
 def _as_number(value: Any) -> float:
     """Convert a cell to a number, or to NaN, which fails every comparison."""
     try:
-        return float(value)
+        return float(value[:-1]) / 100 if isinstance(value, str) and value.endswith("%") else float(value)
     except TypeError, ValueError, OverflowError:
         return math.nan
 

@@ -21,7 +21,7 @@ from nextscale.infra.files.storage import FileInfo
 from nextscale.infra.outputs.splits import TEST, TRAIN, VALIDATION
 from nextscale.jobs.ingest.sources.layouts.tars import is_tar, iter_headers, open_tar
 from nextscale.jobs.ingest.sources.listings.listing import Listing
-from nextscale.jobs.ingest.sources.mapped.cells import as_label, cell
+from nextscale.jobs.ingest.sources.mapped.cells import as_split, cell
 from nextscale.jobs.ingest.sources.selection.cards import Config
 from nextscale.jobs.ingest.sources.selection.split_lists import SplitLists
 from nextscale.jobs.ingest.sources.selection.split_names import (
@@ -31,14 +31,17 @@ from nextscale.jobs.ingest.sources.selection.split_names import (
     find_shard_splits,
     find_split_column,
     find_split_folders,
+    find_tag_column,
     is_split,
     may_have_keyword,
 )
 from nextscale.jobs.ingest.sources.selection.split_uses import NO_SPLIT
-from nextscale.jobs.ingest.sources.table_reader import first_rows, is_any_table, iter_table
+from nextscale.jobs.ingest.sources.table_reader import FIRST_ROWS, first_rows, is_any_table, iter_table
 from nextscale.jobs.ingest.sources.tabular.columnar import count_values, is_columnar
 
 _MAX_SPLITS = 50
+_FIRST_MEMBERS = 32
+"""The members of a tar that are searched for a split's folder. A README and lists often come first."""
 
 
 @dataclass(frozen=True)
@@ -132,9 +135,10 @@ def find_by_named_paths(paths: Iterable[str], column: str) -> FoundSplits | None
 
 
 def find_inside_tars(files: Sequence[FileInfo]) -> FoundSplits | None:
-    """Find the splits of the members of tars, if the first member of the first tar is in a split's folder."""
+    """Find the splits of the members of tars, if the first tar begins with files in a split's folder."""
     tars = [file for file in files if is_tar(file.uri)]
-    if not tars or not any(is_split(name) for path in _list_tar(tars[0], 1) for name in path.split("/")[:-1]):
+    first = _list_tar(tars[0], _FIRST_MEMBERS) if tars else []
+    if not any(is_split(name) for path in first for name in path.split("/")[:-1]):
         return None
     return find_by_named_paths((path for tar in tars for path in _list_tar(tar, None)), "")
 
@@ -163,7 +167,10 @@ def _of_files(evidence: str, found: dict[str, str], paths: Iterable[str]) -> Fou
 
 @lru_cache(maxsize=1 << 8)
 def _guess_column(table: FileInfo) -> str | None:
-    return find_split_column(name for row in first_rows(table) for name in row.cells)
+    rows = [row.cells for row in first_rows(table)]
+    if is_columnar(table.uri) and any("tags" in row for row in rows):  # Its first row is made up.
+        rows = [row.cells for row in islice(iter_table(table.uri, with_bytes=False), FIRST_ROWS)]
+    return find_split_column(name for row in rows for name in row) or find_tag_column(rows)
 
 
 @lru_cache(maxsize=1 << 12)
@@ -171,14 +178,14 @@ def _count_splits(table: FileInfo, column: str) -> Counter[str]:
     """Count a table's rows by their value in a column. The result is cached, because discovery repeats."""
     if is_columnar(table.uri) and (values := count_values(table, column)) is not None:
         return sum(
-            (Counter({as_label(one) or NO_SPLIT: n}) for one, n in values[: _MAX_SPLITS + 1]), Counter()
+            (Counter({as_split(one) or NO_SPLIT: n}) for one, n in values[: _MAX_SPLITS + 1]), Counter()
         )
     counts = Counter[str]()
     for row in iter_table(table.uri, with_bytes=False):
         if len(counts) > _MAX_SPLITS:
             break
         if not row.reason:
-            counts[as_label(cell(row.cells, column)) or NO_SPLIT] += 1
+            counts[as_split(cell(row.cells, column)) or NO_SPLIT] += 1
     return counts
 
 

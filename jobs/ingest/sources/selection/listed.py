@@ -40,11 +40,12 @@ from nextscale.jobs.ingest.sources.survey.file_types import MEDIA, TABLES, FileT
 from nextscale.jobs.ingest.sources.survey.setting import Setting
 from nextscale.jobs.ingest.sources.table_reader import FIRST_ROWS, first_rows, is_any_table
 from nextscale.jobs.ingest.sources.tabular.columns import format_columns
+from nextscale.jobs.ingest.sources.text_files.workbooks import CONVERSION, is_workbook
 
 _MASK = "a mask of another image; `include` can select it"
 _TARS_WITHOUT_SPLITS = (
-    "all members are training data: folders such as test/ are only searched for if the first member of the "
-    "first tar is in a split's folder"
+    "all members are training data: folders such as test/ are only searched for if one of the first members "
+    "of the first tar is in a split's folder"
 )
 _EXAMPLES = 5
 _SAMPLED_SHARDS = 8
@@ -64,6 +65,8 @@ def list_selected(setting: Setting, files: Sequence[FileInfo]) -> Listing:
     if not records:
         return listing
     _require_columns(setting, listing, setting.source.where, "where")
+    if workbooks := [file.uri for file in records.values() if is_workbook(file.uri)]:
+        _add_to_files(listing, dict.fromkeys(workbooks, _to_json({"conversion": CONVERSION})))
     if (wanted := setting.source.splits) == "all":
         return listing
     given = wanted or Splits()
@@ -75,7 +78,18 @@ def list_selected(setting: Setting, files: Sequence[FileInfo]) -> Listing:
         listing.notes.append(_TARS_WITHOUT_SPLITS)
     elif not setting.has_file_records:
         _note_searched_rows(listing, list(filter(is_any_table, records.values())))
+    if not (found or setting.has_file_records or setting.kind == "pages"):
+        _warn_about_topics(listing, records)
     return listing
+
+
+def _warn_about_topics(listing: Listing, paths: Iterable[str]) -> None:
+    """Warn about the tables that are trained on although their names contain a word such as `test`."""
+    if named := [path for path in paths if find_keyword(path.rpartition("/")[2]) not in (TRAIN, None)]:
+        listing.add_warning(
+            f"{format_columns(named)}: taken for topics like the other files, and trained on. If they are "
+            "test data, `exclude` them"
+        )
 
 
 def _note_searched_rows(listing: Listing, tables: Sequence[FileInfo]) -> None:
@@ -303,6 +317,11 @@ def _store_uses(
         else:
             rule["values"] = {name: uses.encode_use(name) for name in found.sizes}
         facts = dict.fromkeys((file.uri for file in records.values()), _to_json({"split_by": rule}))
+    _add_to_files(listing, facts)
+
+
+def _add_to_files(listing: Listing, facts: Mapping[str, str]) -> None:
+    """Add facts, given as JSON by location, to the files of a listing."""
 
     def add_to(files: Iterable[FileInfo]) -> tuple[FileInfo, ...]:
         return tuple(add_facts(file, facts[file.uri]) if file.uri in facts else file for file in files)

@@ -10,7 +10,7 @@ from nextscale.infra.outputs.splits import OTHER, REASONS, TEST
 from nextscale.jobs.ingest.sources import AnyRecord
 from nextscale.jobs.ingest.sources.fetched import Link
 from nextscale.jobs.ingest.sources.listings.entries import Facts, SplitRule, facts_of
-from nextscale.jobs.ingest.sources.mapped.cells import as_label, as_media, cell
+from nextscale.jobs.ingest.sources.mapped.cells import as_media, as_split, cell
 from nextscale.jobs.ingest.sources.selection.conditions import add_class_numbers, find_failure
 from nextscale.jobs.ingest.sources.selection.patterns import as_path
 from nextscale.jobs.ingest.sources.selection.split_names import find_keyword
@@ -90,7 +90,7 @@ def cells_of(record: AnyRecord | Link) -> Mapping[str, Any]:
 def _apply_rule(rule: SplitRule, location: str, cells: Mapping[str, Any]) -> str:
     """Return the use of a row's split, which one of its values or one of the folders in its path names."""
     if "folders" not in rule:
-        name, uses = as_label(cell(cells, rule["column"])) or "", rule["values"]
+        name, uses = as_split(cell(cells, rule["column"])) or "", rule["values"]
         return uses.get(name if name in uses else find_keyword(name) or "", rule["others"])
     paths = as_media(cell(cells, rule["column"])) if rule["column"] else [location.rpartition("#")[2]]
     folders = (

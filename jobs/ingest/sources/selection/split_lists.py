@@ -21,11 +21,12 @@ from nextscale.jobs.ingest.sources.layouts.list_series import SAMPLED_FILES, bas
 from nextscale.jobs.ingest.sources.layouts.paths import Finder, PathError, Tree
 from nextscale.jobs.ingest.sources.layouts.zips import DamagedZipError, read_file
 from nextscale.jobs.ingest.sources.listings.listing import Listing
-from nextscale.jobs.ingest.sources.mapped.cells import as_label, cell, has_column
+from nextscale.jobs.ingest.sources.mapped.cells import as_split, cell, has_column
 from nextscale.jobs.ingest.sources.names import PICTURES, VIDEOS, split
 from nextscale.jobs.ingest.sources.selection.split_names import (
     find_keyword,
     find_split_column,
+    find_tag_column,
     is_split,
     remove_keyword,
 )
@@ -131,19 +132,19 @@ class SplitLists:
         if is_json(file.uri) and (name_columns(rows) or path_columns(rows, PICTURES | VIDEOS)):
             rows += rest  # In JSON, a key may be missing from the first rows.
         name = column if column and any(has_column(row, column) for row in rows) else None
-        name = name or (None if column else find_split_column(columns_of(rows)))
+        name = name or (None if column else find_split_column(columns_of(rows)) or find_tag_column(rows))
         flag = next((one for one in columns_of(rows) if column_key(one) in _FLAG_COLUMNS), None)
         if flag and not (name or column):
             name, rows = flag, [_name_flag(row, flag) for row in (*rows, *rest)]
         if not rows or not (name or (own and not column)):
             return
         rows += rest
-        if name and not column and not any(find_keyword(as_label(row.get(name)) or "") for row in rows):
+        if name and not column and not any(find_keyword(as_split(row.get(name)) or "") for row in rows):
             name = None
         if found := self._find_paths(file, rows, [key for key in rows[0] if key != name]):
             key, finder = found
             for row in rows:
-                stated = as_label(cell(row, name)) if name else own
+                stated = as_split(cell(row, name)) if name else own
                 if stated and (uri := _find_file(finder, _path_in(row, key))):
                     yield uri, stated
 

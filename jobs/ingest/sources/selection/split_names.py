@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import re
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import lru_cache
 
 from nextscale.infra.outputs.splits import TEST, TRAIN, VALIDATION
@@ -19,6 +19,9 @@ from nextscale.jobs.ingest.sources.tabular.columns import column_key
 
 _COLUMNS = ("split", "datasplit", "datasetsplit", "splitname", "partition", "set", "subset")
 """The names of columns that hold splits if their values have keywords, normalised by `column_key`."""
+
+_MIN_TOPICS = 5
+"""The number of differently named tables from which a keyword in one more name may be part of a topic."""
 
 _KEYWORDS = {
     **dict.fromkeys(("training", "train"), TRAIN),
@@ -56,6 +59,21 @@ def find_split_column(columns: Iterable[str]) -> str | None:
     """Return the column whose name most suggests that it holds splits, or None if no name does."""
     keys = {column_key(name): name for name in columns}
     return next((keys[key] for key in _COLUMNS if key in keys), None)
+
+
+def find_tagged_split(tags: Iterable[object]) -> str | None:
+    """Return the tag that is the name of a split. Any other split outranks the training split."""
+    named = [tag for tag in tags if isinstance(tag, str) and is_simple_split(tag)]
+    return min(named, key=lambda tag: find_keyword(tag) == TRAIN, default=None)
+
+
+def find_tag_column(rows: Sequence[Mapping[str, object]]) -> str | None:
+    """Return `tags` if most rows have a split among their tags, as in FiftyOne's exports.
+
+    A few photos that are tagged `train` or `test` show what those words say.
+    """
+    tagged = sum(isinstance(tags := row.get("tags"), list) and bool(find_tagged_split(tags)) for row in rows)
+    return "tags" if 2 * tagged > len(rows) else None
 
 
 def is_split(name: str) -> bool:
@@ -120,8 +138,16 @@ def find_file_splits(paths: Collection[str], *, are_records: bool) -> dict[str, 
             such names count only if they give several splits, and if most of the files have one.
     """
     found = {path: split for path in paths if (split := find_keyword(path.rpartition("/")[2]))}
-    is_clear = len(set(found.values())) > 1 and 2 * len(found) > len(paths)
-    return found if is_clear or not are_records else {}
+    if are_records:
+        return found if len(set(found.values())) > 1 and 2 * len(found) > len(paths) else {}
+    # Among many tables with names of their own, `web-dev` is a topic, unless there is also a table `web`.
+    stems = {path: path.rpartition("/")[2].partition(".")[0].lower() for path in paths}
+    plain = {stems[path].rstrip("-_ 0123456789") for path in paths if path not in found}
+    if TRAIN in found.values() or len(plain) < max(_MIN_TOPICS, 2 * len(found)):
+        return found
+    rests = {path: remove_keyword(stems[path]).rstrip("-_ 0123456789") for path in found}
+    are_splits = any(is_split(stems[path]) or rest in plain or not rest for path, rest in rests.items())
+    return found if are_splits else {}
 
 
 @lru_cache(maxsize=1 << 12)
