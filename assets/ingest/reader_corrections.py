@@ -33,6 +33,7 @@ _FOLDER_CORRECTION = f"{PADDING_CORRECTION}, and parallel lists of images and ca
 BARS_CORRECTION = "bars are removed at any aspect ratio, and a detector's file of boxes is no caption"
 LIST_CORRECTION = "captions and splits are read from any number of lists"
 MARK_CORRECTION = "the markers of other tools are removed from captions"
+_CAPTION_CORRECTION = "captions lose `[trigger]` and the JSON around them, and short ones share a code page"
 PREVIEW_CORRECTION = "the preview in a RAW file is not taken for the photo"
 TAKEDOWN_CORRECTION = "a takedown follows each image of a record, and the copies of these images"
 DIALOGUE_CORRECTION = (
@@ -69,9 +70,10 @@ def image_version_fields(source: Source) -> dict[str, Any]:
     """Return the `version` and `corrections` fields of `t2i/scored` and `subject/scored`."""
     fields = add_correction(reader_version_fields(source, "5", "6", "7"), source, "8", _FOLDER_CORRECTION)
     fields = add_tar_correction(add_correction(fields, source, "9", BARS_CORRECTION), source, "10")
-    return add_correction(
+    fields = add_correction(
         fields, source, "11", f"{LIST_CORRECTION}, {MARK_CORRECTION}, and {PREVIEW_CORRECTION}"
     )
+    return add_correction(fields, source, "12", _CAPTION_CORRECTION)
 
 
 def list_verbatim_fixes(source: Source, checks_texts: bool) -> tuple[str, ...]:

@@ -5,11 +5,16 @@ Fallback captions, the quotas of `t2i/typical` and the default topics all use th
 
 from __future__ import annotations
 
+import json
 import re
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Sequence
 
 from nextscale.jobs.ingest.sources.selection.patterns import as_path
 from nextscale.jobs.ingest.sources.selection.split_names import find_split_folders, is_split, remove_keyword
+from nextscale.jobs.ingest.sources.tabular.values import canonical
+
+CLASS_NAME = "class_name"
+"""The key of a record's metadata with the name of the class that its table or tar gives as a number."""
 
 _ORGANISING = re.compile(
     r"(?i)(?:(?:raw|all|my|orig(?:inal)?|full|jpe?g|png)[-_ ]?)?"
@@ -58,6 +63,13 @@ def find_classes(names: Iterable[str]) -> dict[str, str]:
             splits.add(inner[:-1])
     classes = {folder: _keep_descriptive(folder, splits) for folder in distinct}
     return {name: classes[folder] for name, folder in folders.items()}
+
+
+def name_class(metadata: str | None, number: object, names: Sequence[object]) -> str | None:
+    """Return a record's metadata with the name of its class, unless `number` is no index of `names`."""
+    if type(number) is not int or not 0 <= number < len(names):
+        return metadata
+    return canonical(json.loads(metadata or "{}") | {CLASS_NAME: str(names[number])})
 
 
 def describe_class(path: str) -> str:

@@ -58,6 +58,8 @@ class Facts(TypedDict, total=False):
     It is empty for plain training data.
     """
     split_by: SplitRule
+    class_names: str
+    """The version of the file that names the classes of a tar's images."""
     conversion: int
     """The version of a workbook's conversion to CSV, on which the positions and names of its rows depend."""
     offset: int

@@ -30,12 +30,14 @@ from nextscale.infra.files import storage
 from nextscale.infra.files.storage import FileInfo
 from nextscale.infra.outputs.manifest import digest
 from nextscale.jobs.ingest.sources import AnyRecord, Record
+from nextscale.jobs.ingest.sources.classes import name_class
 from nextscale.jobs.ingest.sources.listings.listing import Listing
 from nextscale.jobs.ingest.sources.mapped.drafts import draft_dialogue, draft_records
 from nextscale.jobs.ingest.sources.mapped.media import Loader
 from nextscale.jobs.ingest.sources.names import PICTURES, split
 from nextscale.jobs.ingest.sources.published import llava_json
 from nextscale.jobs.ingest.sources.readers.jsonl import read_named
+from nextscale.jobs.ingest.sources.selection.conditions import read_class_names
 from nextscale.jobs.ingest.sources.selection.rows import RowSelector
 from nextscale.jobs.ingest.sources.settings import (
     Columns,
@@ -73,6 +75,7 @@ from nextscale.jobs.ingest.sources.tabular.values import (
     is_text,
     metadata_json,
     picture_bytes,
+    plain,
     text,
 )
 
@@ -102,7 +105,8 @@ def list_shards(source: AnyTable, files: Sequence[FileInfo]) -> Listing:
     elif isinstance(source, ParquetSource) and tables:
         found = _picture_columns(source, tables[0])
         if found != (source.image_column, source.caption_column):
-            listing.notes.append(f"images in column {found[0]!r}, captions in column {found[1]!r}")
+            captions = f"captions in column {found[1]!r}" if found[1] else "no column of captions"
+            listing.notes.append(f"images in column {found[0]!r}, {captions}")
     listing.ignored |= find_copies(file for file in files if is_columnar(file.uri))
     counted = isinstance(source, CommonCatalogSource)
     used = (file for file in tables if file.uri not in listing.ignored)
@@ -133,9 +137,20 @@ def read(
         yield from (_map_row(source, row, max_bytes) for row in rows if wanted is None or row.place in wanted)
         return
     counted = isinstance(source, CommonCatalogSource)
+    label, names = ("", []) if columns[1:] else _find_labels(shard.files[0])
     for place, row in iter_rows(uri, columns, shard.start, shard.records or None):
         if wanted is None or place in wanted:
-            yield _picture(source.uri, place, row, max_bytes, columns, keep_caption=counted)
+            record = _picture(source.uri, place, row, max_bytes, columns, keep_caption=counted)
+            if names and not isinstance(row, Lost):
+                record = replace(record, metadata=name_class(record.metadata, plain(row[label]), names))
+            yield record
+
+
+def _find_labels(file: FileInfo) -> tuple[str, list[Any]]:
+    """Return a table's first column of class numbers and the names of its classes, which may be none."""
+    schema = read_schema(file)
+    found = ((one, read_class_names(schema, one)) for one in (schema.names if schema else ()))
+    return next((pair for pair in found if pair[1]), ("", []))
 
 
 def _without_text(tables: Sequence[FileInfo]) -> dict[str, str]:
@@ -154,7 +169,7 @@ def _without_text(tables: Sequence[FileInfo]) -> dict[str, str]:
 
 
 def _picture_columns(source: ParquetSource, file: FileInfo) -> tuple[str, str]:
-    """Return the names of a Parquet file's image column and caption column.
+    """Return the names of a Parquet file's image column and caption column, which is empty if it has none.
 
     The configured names match in any spelling. A column is guessed if its default name is not found.
     """
@@ -178,6 +193,7 @@ def _picture_columns(source: ParquetSource, file: FileInfo) -> tuple[str, str]:
         rows = (row for _, row in iter_rows(file.uri, columns, 0, SAMPLE_ROWS, others=False))
         sample = [{name: text(row[name])[0] for name in row} for row in rows if not isinstance(row, Lost)]
         caption = guess_caption_column(sample, image or "", file.uri)
+        return image or source.image_column, caption or ""
     return image or source.image_column, caption or source.caption_column
 
 
@@ -193,7 +209,8 @@ def _columns(source: AnyTable, file: FileInfo) -> list[Column]:
     picture, caption = "jpg", "blip2_caption"
     if isinstance(source, ParquetSource):
         picture, caption = _picture_columns(source, file)
-    columns = [Column(picture, "image bytes", holds_pictures), Column(caption, "text", holds_captions)]
+    columns = [Column(picture, "image bytes", holds_pictures)]
+    columns += [Column(caption, "text", holds_captions)] if caption else []
     if isinstance(source, TripletParquetSource):
         columns.append(Column(source.reasoning_column, "text", _holds_strings))
     return columns
@@ -221,7 +238,7 @@ def _picture(
     """Build the image record for a Parquet row. With `keep_caption`, an imageless row keeps its caption."""
     if isinstance(row, Lost):
         return Record(place, reason="not_parquet", detail=row.problem)
-    picture, caption = (column.name for column in columns[:2])
+    picture, *captions = (column.name for column in columns[:2])
     image, reason, detail = picture_bytes(row[picture]), None, None
     if image is None and (path := _path_in(row[picture])):
         root = storage.absolute(root).rstrip("/")
@@ -236,8 +253,8 @@ def _picture(
         image = None
     if image is None and not keep_caption:
         return Record(place, reason=reason, detail=detail)
-    words, problem = text(row[caption])
-    metadata = metadata_json(row, (picture, caption))
+    words, problem = text(row[captions[0]]) if captions else (None, None)
+    metadata = metadata_json(row, (picture, *captions))
     return Record(place, image, words, problem, reason=reason, detail=detail, metadata=metadata)
 
 

@@ -32,6 +32,7 @@ from nextscale.infra.files import storage
 from nextscale.infra.files.checked_tars import find_end
 from nextscale.infra.files.storage import FileInfo
 from nextscale.jobs.ingest.sources import MAX_CAPTION_BYTES, Record, json_caption
+from nextscale.jobs.ingest.sources.classes import name_class
 from nextscale.jobs.ingest.sources.files import codec_of
 from nextscale.jobs.ingest.sources.layouts.caption_files import (
     decode_caption,
@@ -43,6 +44,8 @@ from nextscale.jobs.ingest.sources.layouts.member_offsets import Offsets, publis
 from nextscale.jobs.ingest.sources.layouts.sidecars import parse_sidecar
 from nextscale.jobs.ingest.sources.layouts.tar_links import MAX_HELD_BYTES, Links
 from nextscale.jobs.ingest.sources.layouts.tars import is_tar, iter_headers, open_tar
+from nextscale.jobs.ingest.sources.listings.entries import add_facts, facts_of
+from nextscale.jobs.ingest.sources.listings.listing import Listing
 from nextscale.jobs.ingest.sources.names import CAPTIONS, DATA, PICTURES, VIDEOS, of_kind, split
 from nextscale.jobs.ingest.sources.readers.edit_files import by_path
 from nextscale.jobs.ingest.sources.settings import (
@@ -56,6 +59,7 @@ from nextscale.jobs.ingest.sources.tabular.values import canonical
 WANTED = ".tar files"
 
 _CAPTIONS = (*CAPTIONS, "json")
+_LABEL = "cls"
 _META = re.compile(r"__[^/]*__($|/)")
 """The pattern of the names that WebDataset reserves for members that are not samples."""
 
@@ -103,7 +107,22 @@ def list_shards(source: WebDatasetSource, files: Sequence[FileInfo]) -> list[Sha
             problem = f"{missing[0]} does not exist; {len(missing)} of {len(named)} tars are missing"
             raise UserError(problem, source.uri, "Correct the source's uri in the recipe")
         tars = [found[name] for name in dict.fromkeys(named)]
-    return [Shard(f"{number:06d}", (file,)) for number, file in enumerate(tars)]
+    listing = Listing()
+    for names in (file for file in files if file.uri == _locate_class_names(source)):
+        listing.companions.add(names.uri)
+        tars = [add_facts(file, json.dumps({"class_names": names.version})) for file in tars]
+    listing.extend(Shard(f"{number:06d}", (file,)) for number, file in enumerate(tars))
+    return listing
+
+
+def _locate_class_names(source: WebDatasetSource) -> str:
+    """Return the location of the file whose lines name the classes that members `key.cls` give by number."""
+    return storage.join(storage.absolute(source.uri), "classnames.txt")
+
+
+def _read_class_names(source: WebDatasetSource) -> list[str]:
+    text, _ = decode_caption(storage.read_range(_locate_class_names(source), 0, MAX_CAPTION_BYTES + 1))
+    return [line.strip() for line in (text or "").splitlines()]
 
 
 def read(
@@ -119,6 +138,7 @@ def read(
     members = _members(uri, kind, max_bytes, wanted, offsets if kind == PICTURES else None)
     find_strays = cache(partial(_find_strays, uri, kind))
     neighbours = cache(partial(_join_captions, uri, kind))
+    classes = _read_class_names(source) if "class_names" in facts_of(shard.files[0]) else []
     seen: set[str] = set()
     for key, group in groupby(members, key=lambda member: member.key):
         repeated = key in seen
@@ -129,9 +149,11 @@ def read(
                     continue  # This caption is used when its image is reached.
                 names = strays if is_whole else dict.fromkeys([key, *(one.name for one in images)])
                 part = [one for name in names for one in strays.get(name, ())] + part
+            label = next((one.data.strip() for one in part if one.ending == _LABEL and one.data), b"")
             for record in _records(part, repeated, source, neighbours):
                 if wanted is None or record.source in wanted:
-                    yield record
+                    number = int(label) if label.isdigit() and len(label) < 10 else None
+                    yield replace(record, metadata=name_class(record.metadata, number, classes))
             seen.add(key)
     publish_offsets(shard, offsets)
 
@@ -365,7 +387,7 @@ def _load(
     wanted: Iterable[str] | None,
 ) -> _Member:
     """Return a member with its content loaded, unless it is too large, not a file, or not needed."""
-    is_caption = member.ending in _CAPTIONS
+    is_caption = member.ending in (*_CAPTIONS, _LABEL)
     file = links.target(header) if header.islnk() or header.issym() else header
     if file is None or not file.isreg():
         return replace(member, reason="not_an_image", detail="a broken link within the tar, or a device file")

@@ -36,7 +36,7 @@ def add_class_numbers(where: Where, schema: pa.Schema | None) -> Where:
     """
     extended = dict(where)
     for column, given in where.items():
-        if names := _read_class_names(schema, column):
+        if names := read_class_names(schema, column):
             condition = given if isinstance(given, Condition) else Condition(one_of=given)
             lists = {key: as_names(getattr(condition, key)) for key in ("one_of", "none_of")}
             extended[column] = condition.model_copy(
@@ -51,7 +51,8 @@ def add_class_numbers(where: Where, schema: pa.Schema | None) -> Where:
     return extended
 
 
-def _read_class_names(schema: pa.Schema | None, column: str) -> list[Any]:
+def read_class_names(schema: pa.Schema | None, column: str) -> list[Any]:
+    """Return the names of a column's classes, if Hugging Face `datasets` has saved it as a `ClassLabel`."""
     with suppress(LookupError, TypeError, ValueError, AttributeError, RecursionError):
         feature = json.loads(schema.metadata[b"huggingface"])["info"]["features"][column] if schema else {}
         return list(feature.get("feature", feature)["names"])  # A list of labels has an inner `feature`.

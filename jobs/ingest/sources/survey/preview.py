@@ -16,6 +16,7 @@ from nextscale.infra.outputs.splits import OTHER, TEST
 from nextscale.jobs.common.media.images import DecodeError, decode_reduced, shorter_side
 from nextscale.jobs.common.media.previews import refuse_preview
 from nextscale.jobs.ingest.sources import (
+    RECORD_TYPES,
     UNREADABLE,
     AnyRecord,
     DialogueRecord,
@@ -23,6 +24,7 @@ from nextscale.jobs.ingest.sources import (
     PageRecord,
     Record,
     SpannedVideo,
+    TextRecord,
     VideoRecord,
     describe_text,
 )
@@ -45,6 +47,8 @@ _SAMPLE, _REMOTE_SAMPLE = 100, 10
 _FOOTERS = 16
 """The maximum number of Parquet files whose footers are read to count a source's records."""
 _MAX_BYTES = 1 << 30
+_MAX_TEXT_BYTES = 10_000_000
+"""The size from which curation rejects a text by default. Parsing a larger row takes gigabytes."""
 _TEXT_LENGTH = 200
 _PAGE_IMAGES, _ICON_SIDE = 3, 64
 
@@ -128,12 +132,12 @@ def _count(setting: Setting, shards: Sequence[Shard]) -> int | None:
 
 
 def _sample(setting: Setting, shard: Shard, most: int) -> list[_SampledRecord]:
-    source = cast(OneSource, setting.source)
+    source, is_text = cast(OneSource, setting.source), RECORD_TYPES[setting.family] is TextRecord
     records: Iterator[AnyRecord | Link] = (
         # A record with several URLs is shown with its first.
         (next(own) for _, own in groupby(read_located_links(source, shard), attrgetter("source")))
         if fetch_of(source)
-        else read_located(source, shard, _MAX_BYTES, None)
+        else read_located(source, shard, _MAX_TEXT_BYTES if is_text else _MAX_BYTES, None)
     )
     # Only the records that may become examples are decoded.
     return [

@@ -5,11 +5,16 @@ import io
 import json
 
 import openpyxl
+import pyarrow as pa
+import pyarrow.parquet as pq
 import pytest
 from tests.jobs.ingest.sources.listed_files import lines, put
 from tests.jobs.ingest.sources.split_layouts import fates_by_text, image, parquet, read_all, tar
 from tests.jobs.ingest.sources.test_splits import summary_of
 from tests.jobs.ingest.sources.test_table_formats import arrow
+from tests.pipelines.inbox import encode_image
+
+import nextscale
 
 TEXTS = {"kind": "table", "columns": {"text": "text"}}
 WESTERN = [
@@ -118,6 +123,32 @@ def test_a_caption_loses_only_what_another_tool_put_around_it(tmp_path, saved, c
 def test_short_captions_share_a_code_page_and_utf8_stays(tmp_path, kind, code_page, captions):
     files = captioned([*(one.encode(code_page) for one in captions), "Zürich 海".encode()])
     assert read_captions(tmp_path, files, kind) == [*captions, "Zürich 海"]
+
+
+def curate_captions(folder, kind):
+    overrides = {"sources.t2i": {"kind": kind, "uri": str(folder / "in")}}
+    overrides |= {"curation.t2i.captions.fallback": "a {folder}"}
+    project = nextscale.Project("folder", folder / "home", overrides, fit="off")
+    project.run("t2i/captioned")
+    documents = (json.loads(one["json"]) for one in project.webdataset("t2i/captioned"))
+    return sorted(one["segments"][0]["text"] for one in documents)
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize("kind", ["parquet", "webdataset"])
+def test_a_class_number_gives_the_fallback_caption_and_an_unknown_one_gives_none(tmp_path, kind):
+    labels, names = [0, 1, -1, 7], ["rose", "tulip"]
+    photos = [encode_image(n) for n in range(len(labels))]
+    if kind == "parquet":
+        features = {"info": {"features": {"label": {"names": names, "_type": "ClassLabel"}}}}
+        table = pa.table({"image": photos, "label": labels}, metadata={"huggingface": json.dumps(features)})
+        pq.write_table(table, buffer := io.BytesIO())
+        put(tmp_path / "in", {"all.parquet": buffer.getvalue()})
+    else:
+        pairs = ({f"{n}.cls": b"%d" % label, f"{n}.png": photos[n]} for n, label in enumerate(labels))
+        members = {name: data for pair in pairs for name, data in pair.items()}
+        put(tmp_path / "in", {"all.tar": tar(members), "classnames.txt": "\r\n".join(names)})
+    assert [one for one in curate_captions(tmp_path, kind) if one != "a"] == ["a rose", "a tulip"]
 
 
 def test_the_shards_of_an_earlier_save_are_left_out(tmp_path):
