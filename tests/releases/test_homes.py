@@ -119,16 +119,10 @@ def test_a_finished_home_opens_and_no_stored_file_changes(old):
     outputs, kept = old.status(), KEPT_IMAGES[old.release]
     outdated = {key for key, one in outputs.items() if one["state"] == "outdated"}
     corrected = {"t2i/scored", "t2i/filtered", "t2i/topics", "edit/mixed", "text/filtered"}
-    by_release = {
-        "0.1.0": set(outputs),
-        "0.5.0": {"t2i/scored"},
-        "0.6.0": set(),
-        "0.7.0": set(),
-        "0.8.0": set(),
-    }
+    by_release = {"0.1.0": set(outputs)} | {f"0.{minor}.0": {"t2i/scored"} for minor in range(5, 9)}
     unsigned = {key for key in outputs if key.startswith(("tokens/", "packs/", "t2i/deduplicated"))}
     expected = by_release.get(old.release, corrected) | unsigned | {"text/scored", "training/alignment"}
-    assert outdated == (set() if old.release == "0.9.0" else expected)
+    assert outdated == ({"t2i/scored"} if old.release == "0.9.0" else expected)
     assert {one["state"] for one in outputs.values()} <= {"outdated", "fresh"}
     (model,) = old.models("pretrain")
     assert (model["recipe"], model["step"], model["folder"]) == ("small", 12, outputs[LAST[0]]["folder"])
