@@ -155,6 +155,7 @@ def test_a_finished_home_opens_and_no_stored_file_changes(old):
 
     assert old.run() == []
     stamps = {*old.home.glob("raw/*/stamps/*")}  # They have the new inodes of the project's files.
+    stamps |= {old.home / "home.json", *old.home.glob("raw/*/current/*.readers")}  # These state versions.
     assert {path: one for path, one in stored.items() if path not in stamps}.items() <= old.files().items()
     assert old.status() == outputs
     assert old.json("trace", "./images/04.png")["documents"][0]["sample_id"] == document["sample_id"]
@@ -262,8 +263,8 @@ def test_a_home_keeps_its_passes_its_table_its_labels_and_its_queue(open_project
 def test_a_home_of_unified_keeps_its_splits_its_corrections_and_its_layers(open_project, release):
     old, home = open_project(release), "--home=unified-home"
     states = {one["asset"]: one["state"] for one in old.json("status", home)["assets"]}
-    corrected = ("t2i/scored", "subject/scored", "video/scored", "video/tracked")
-    outdated = ("edit/scored", "edit/judged", *(corrected if release == "0.5.0" else ()))
+    videos = ("video/scored", "video/tracked") if release == "0.5.0" else ()
+    outdated = ("t2i/scored", "subject/scored", "edit/scored", "edit/judged", *videos)
     assert list_outdated_curation(states) == {*outdated, "t2i/deduplicated", "t2i/captioned"}
     assert "validation (2 files) is held out, test (2 files) is left out" in old("status", home)
     for command in (json.loads(Path(UNIFIED_COMMAND).read_text()), [home]):
@@ -301,7 +302,7 @@ def test_a_home_of_pages_keeps_its_corrections_its_takedown_and_its_continued_mo
     old, home = open_project(release), WEB[0]
     status = old.json("status", home)
     states = {one["asset"]: one["state"] for one in status["assets"]}
-    assert list_outdated_curation(states) == {"web/scored", "t2i/deduplicated", "t2i/captioned"}
+    assert list_outdated_curation(states) == {"web/scored", "t2i/scored", "t2i/deduplicated", "t2i/captioned"}
     assert "takedown_warnings" not in status
     assert [one["asset"] for one in old.json("run", home)["assets"] if not one["reused"]] == []
     models = old.json("models", home)["models"]
