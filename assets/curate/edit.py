@@ -28,6 +28,7 @@ from nextscale.assets.curate.plugin_stages import score_assets
 from nextscale.assets.curate.vlm_stages import vlm_asset_fields
 from nextscale.assets.ingest.fetch import records_asset
 from nextscale.assets.ingest.reader_corrections import (
+    LANGUAGE_CORRECTION,
     LIST_CORRECTION,
     PREVIEW_CORRECTION,
     TAKEDOWN_CORRECTION,
@@ -165,8 +166,8 @@ def _source_assets(recipe: Recipe, curation: EditCuration, source: Source) -> li
             EditMatchSettings(filters=curation.filters, scores=bounds_of(scorers)),
             "Deduplicated pairs that have matching sizes, a visible change and an instruction.",
             (UNIQUE_IDS, thresholds_hold(RULES, "filters")),
-            version="3",
             only_decides=True,
+            **add_correction({"version": "3"}, source, "4", LANGUAGE_CORRECTION),
         ),
         stage(
             "edit/judged",

@@ -274,6 +274,7 @@ def _document_assets(recipe: Recipe, source: Source, captions: Captions | None) 
         fields |= add_correction(fields, source, "6", f"{_CLASS_CORRECTION}, and a model captions the crop")
     if has_folder_captions:
         fields["latest_fixes"] = ("captions skip folders such as 100APPLE and dates",)
+    tested = add_correction({}, source, "2", "copies of test images are rejected")
     folder_checks = (FOLDER_CAPTIONS,) if has_folder_captions else ()
     split_checks = () if isinstance(source, Drawn) else (HELD_OUT_CAPTIONS,)
     described = [per_record_asset(CAPTIONER, "t2i/scored", plugin, source, max_bytes)] if plugin else []
@@ -292,7 +293,7 @@ def _document_assets(recipe: Recipe, source: Source, captions: Captions | None) 
             (UNIQUE_IDS, EARLIER_COPIES),
             earlier_drops=curation.across_drops,
             only_decides=True,
-            **add_correction({}, source, "2", "copies of test images are rejected"),
+            **add_correction(tested, source, "3", "crops of test images are rejected"),
         ),
         *described,
         stage(

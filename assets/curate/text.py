@@ -17,8 +17,11 @@ from nextscale.assets.curate.plugin_stages import score_assets
 from nextscale.assets.ingest.fetch import records_asset
 from nextscale.assets.ingest.reader_corrections import (
     DIALOGUE_CORRECTION,
+    LANGUAGE_CORRECTION,
+    MASK_CORRECTION,
     SIGNATURE_CHANGE,
     add_correction,
+    is_synthetic,
     list_redaction_fixes,
     reader_version_fields,
 )
@@ -49,6 +52,10 @@ def assets(recipe: Recipe) -> list[JobAsset]:
         reader_version_fields(source, "3", "4"), source, "5", _CHAT_CORRECTION, MessagesSource
     )
     read = add_correction(read, source, "6", f"{DIALOGUE_CORRECTION}; {_RENDERED_CORRECTION}")
+    read = {"version": "7", "corrections": read.get("corrections", {}) | {"7": SIGNATURE_CHANGE}}
+    if not is_synthetic(source):
+        read = add_correction(read, source, "8", WrongResult(f"{LANGUAGE_CORRECTION}; {MASK_CORRECTION}"))
+    tested = () if is_synthetic(source) else ("copies of test texts are rejected",)
     return [
         stage(
             "text/scored",
@@ -56,8 +63,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             (records_asset(recipe, "text"),),
             TextScoreSettings(source=source, max_bytes=curation.max_bytes),
             "Every text, with statistics on length, words and repetition, and a MinHash signature.",
-            version="7",
-            corrections=read.get("corrections", {}) | {"7": SIGNATURE_CHANGE},
+            **read,
         ),
         *scores,
         stage(
@@ -84,7 +90,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             tokens="text",
             has_images=False,
             version="3",
-            latest_fixes=list_redaction_fixes(source, recipe.curation.redact),
+            latest_fixes=(*tested, *list_redaction_fixes(source, recipe.curation.redact)),
         ),
     ]
 

@@ -24,6 +24,7 @@ from nextscale.assets.curate.vlm_stages import vlm_asset_fields
 from nextscale.assets.ingest.fetch import records_asset
 from nextscale.assets.ingest.reader_corrections import (
     DIALOGUE_CORRECTION,
+    MASK_CORRECTION,
     PREVIEW_CORRECTION,
     TAKEDOWN_CORRECTION,
     VERBATIM_CORRECTION,
@@ -108,6 +109,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
     read = add_correction(read, source, "7", _TABLE_CORRECTION, TableSource)
     read = add_correction(read, source, "8", PREVIEW_CORRECTION)
     read = add_correction(read, source, "9", TAKEDOWN_CORRECTION)
+    read = add_correction(read, source, "10", f"{DIALOGUE_CORRECTION}; {VERBATIM_CORRECTION}")
     return [
         *stages,
         stage(
@@ -116,7 +118,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             (records_asset(recipe, "understanding"),),
             CheckDialoguesSettings(source=source, max_bytes=limits.max_bytes, max_pixels=limits.max_pixels),
             "Every dialogue of the source, decoded and scored.",
-            **add_correction(read, source, "10", f"{DIALOGUE_CORRECTION}; {VERBATIM_CORRECTION}"),
+            **add_correction(read, source, "11", WrongResult(MASK_CORRECTION)),
         ),
         *scores,
         stage(

@@ -34,6 +34,7 @@ from nextscale.assets.ingest.reader_corrections import (
 from nextscale.assets.job_asset import JobAsset, WrongResult, stage
 from nextscale.infra.job import Resources
 from nextscale.infra.outputs.catalogue import CATALOGUE
+from nextscale.infra.outputs.splits import REASONS, TEST
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.vlm.settings import SPEED_ONLY, Asked
 from nextscale.jobs.curate.scores.settings import bounds_of
@@ -69,6 +70,9 @@ _RECORDING_CORRECTION = (
     f"{LIST_CORRECTION}, and {MARK_CORRECTION}"
 )
 _EDGE_CORRECTION = "frames that differ only at their very edge count as the same"
+_TEST_CORRECTION = WrongResult("copies of test videos are left out").only_if(
+    lambda manifest: REASONS[TEST] in manifest.counts.rejected
+)
 _TEXT_CORRECTION = "transition texts that say nothing or repeat an earlier text are left out"
 
 
@@ -81,6 +85,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
     scores = score_assets("video/scored", scorers, source, curation.max_bytes)
     scored = add_correction(reader_version_fields(source, "2", "3"), source, "4", _CLIP_CORRECTION)
     scored = {"version": "5", "corrections": scored.get("corrections", {}) | {"5": _SHOT_CORRECTION}}
+    scored = add_correction(add_tar_correction(scored, source, "6"), source, "7", _RECORDING_CORRECTION)
     return [
         stage(
             "video/scored",
@@ -95,7 +100,7 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             "Every clip between two cuts, scored on its middle frame, unless its source rates it too low.",
             (SOURCE_SCORES,),
             records_from=(),  # One video can give any number of clips.
-            **add_correction(add_tar_correction(scored, source, "6"), source, "7", _RECORDING_CORRECTION),
+            **add_correction(scored, source, "8", _TEST_CORRECTION),
         ),
         *scores,
         stage(

@@ -16,7 +16,11 @@ from nextscale.assets.checks import (
 )
 from nextscale.assets.curate.plugin_stages import score_assets
 from nextscale.assets.ingest.fetch import records_asset
-from nextscale.assets.ingest.reader_corrections import SIGNATURE_CHANGE, list_redaction_fixes
+from nextscale.assets.ingest.reader_corrections import (
+    LANGUAGE_CORRECTION,
+    SIGNATURE_CHANGE,
+    list_redaction_fixes,
+)
 from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import CATALOGUE
@@ -56,8 +60,8 @@ def assets(recipe: Recipe) -> list[JobAsset]:
             ScoreSettings(source=source, max_bytes=images.max_bytes, max_pixels=images.max_pixels),
             "Every page, with the measures of its text and of each of its images.",
             (IMAGES_FOUND,),
-            version="3",
-            corrections={"2": _READING_CORRECTION, "3": SIGNATURE_CHANGE},
+            version="4",
+            corrections={"2": _READING_CORRECTION, "3": SIGNATURE_CHANGE, "4": LANGUAGE_CORRECTION},
         ),
         *scores,
         stage(

@@ -37,9 +37,11 @@ _CAPTION_CORRECTION = "captions lose `[trigger]` and the JSON around them, and s
 PREVIEW_CORRECTION = "the preview in a RAW file is not taken for the photo"
 TAKEDOWN_CORRECTION = "a takedown follows each image of a record, and the copies of these images"
 DIALOGUE_CORRECTION = (
-    "dialogues with masked answers, tools, empty questions or unfilled placeholders are rejected, and "
+    "dialogues with weighted answers, tools, empty questions or unfilled placeholders are rejected, and "
     "reasoning is kept"
 )
+MASK_CORRECTION = "masked answers are masked, and reasoning that has only its closing tag is reasoning"
+LANGUAGE_CORRECTION = "rules that know only some languages do not judge the others"
 VERBATIM_CORRECTION = "a source's instructions and answers are kept as they are or rejected, never rewritten"
 SIGNATURE_CHANGE = "MinHash signatures use a faster hash, and the earlier ones are as accurate"
 _EMAIL_CORRECTION = WrongResult("code and commands are not taken for e-mail addresses").only_if(

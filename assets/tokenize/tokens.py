@@ -40,6 +40,8 @@ _TEMPLATES = "dialogues now match chat templates whose markers end in a space or
 
 _THOUGHTS = "the <think> block of an answer has the model's own tokens, and replaces the empty block"
 
+_SIDES = "an image whose text names a side in another language than English is not mirrored"
+
 _COPIES = "copies of an image or a text are held out together, also across families"
 
 _UNHASHED_FOR_INTERLEAVED = {"tokens": {"min_psnr", "max_errored", "workers", "gpus_per_worker", "prefetch"}}
@@ -146,6 +148,9 @@ def _asset(recipe: Recipe, documents: JobAsset, levels: tuple[str, ...]) -> JobA
             resources=Resources(workers=None if is_cuda else tokens.workers),
             **common,
         )
+    if tokens.views and tokens.views.flip:
+        version = str(int(common["version"]) + 1)
+        common |= {"version": version, "corrections": common["corrections"] | {version: _SIDES}}
     is_interleaved = SPECS[_family(documents.key)].target == "interleaved"
     return JobAsset(
         inputs=(documents.key, TOKENIZER, *([f"used/{_family(documents.key)}"] if tokens.only_used else [])),

@@ -6,6 +6,7 @@ A document is an ordered list of text and image segments. This file also defines
 from __future__ import annotations
 
 import hashlib
+from operator import not_
 from typing import Annotated, Any, Literal
 
 from pydantic import BaseModel, ConfigDict, Field
@@ -24,6 +25,13 @@ class TextSegment(BaseModel):
     kind: Literal["text"] = "text"
     text: str
     loss: bool = True
+    is_masked_answer: bool = Field(default=False, exclude_if=not_)
+    """Whether a text without a loss is an assistant's turn, which later turns refer to."""
+
+    @property
+    def is_answer(self) -> bool:
+        """Whether the text is not part of a question or of a system prompt."""
+        return self.loss or self.is_masked_answer
 
 
 class ImageSegment(BaseModel):
@@ -62,11 +70,11 @@ class Document(BaseModel):
     def has_system_prompt(self) -> bool:
         """Whether the first segment is the system prompt of a dialogue.
 
-        The turns of a text dialogue alternate, so two leading texts without a loss show it. A question with
-        images may have several texts, so such a dialogue says so in its metadata.
+        The turns of a text dialogue alternate, so two leading texts that are no answers show it. A question
+        with images may have several texts, so such a dialogue says so in its metadata.
         """
         if SPECS[self.family].images == 0:
-            return [one.loss for one in self.segments[:2]] == [False, False]
+            return [one.is_answer for one in self.segments[:2] if one.kind == "text"] == [False, False]
         return SYSTEM_PROMPT in self.metadata
 
     @property

@@ -33,6 +33,16 @@ EXPORTED_IMAGE = pa.struct([("bytes", pa.binary()), ("path", pa.string())])
 """The Arrow type of an image in an exported dataset."""
 
 
+LOSS_MASK = {"loss_mask": pa.list_(pa.int8())}
+"""The exported column that says which answers of a dialogue are learnt."""
+
+
+def build_loss_mask(document: Document) -> list[int]:
+    """Return 1 for each learnt answer of a dialogue and 0 for each masked one, or nothing without a mask."""
+    mask = [int(one.loss) for one in document.segments if one.kind == "text" and one.is_answer]
+    return [] if all(mask) else mask
+
+
 class Behaviour(ABC):
     """The code that a family supplies. The defaults suit a document with any number of texts and images."""
 

@@ -1,4 +1,4 @@
-"""Recognise images that were taken down ("forgotten"), even if renamed, re-encoded or mirrored.
+"""Recognise images that were taken down ("forgotten"), even if renamed, re-encoded, mirrored or cropped.
 
 A home keeps a table with a row for each forgotten sample id. For an image, the row also has the file's
 checksum and the visual signature that deduplication compares (see `pictures.looks`). For a video clip, the
@@ -26,6 +26,7 @@ from nextscale.infra.files import storage
 from nextscale.infra.outputs.formats import require_format
 from nextscale.infra.outputs.manifest import read_table
 from nextscale.jobs.curate.content_keys import compute_keys
+from nextscale.jobs.curate.pictures.crops import CropIndex
 from nextscale.jobs.curate.pictures.looks import COLUMNS, Looks, mirror_signature
 from nextscale.jobs.ingest.sources import (
     AnyRecord,
@@ -99,6 +100,7 @@ class ForgottenImages:
         self._checksums = {one["sha256"] for one in images if one["sha256"]}
         signed = [one for one in images if one["luminance"]]
         self._looks = Looks.of(pa.Table.from_pylist([*signed, *map(mirror_signature, signed)], SCHEMA))
+        self._crops = CropIndex(self._looks)
         self._names = {name for row in rows for name in row.get("names") or ()}
         self._siblings = dict[str, set[int]]()
         self._spans = defaultdict[str, list[tuple[float, float]]](list)
@@ -136,6 +138,7 @@ class ForgottenImages:
         hashes_N = signatures["perceptual_hash"].fill_null(0).to_numpy()
         for own in self._looks.hashes_N:
             is_candidate_N |= np.bitwise_count(hashes_N ^ own) <= _MAX_DISTANCE
+        is_candidate_N |= self._crops.select_near(hashes_N)
         return [row["sample_id"] for row in signatures.filter(is_candidate_N).to_pylist() if self.has(row)]
 
     def has_copy(self, row: Mapping[str, Any]) -> bool:
@@ -143,14 +146,15 @@ class ForgottenImages:
         return bool(self.list_copies(row))
 
     def list_copies(self, row: Mapping[str, Any]) -> list[int]:
-        """Return the positions of the signatures that an image matches as it is or mirrored."""
+        """Return the positions of the signatures that an image matches: as it is, mirrored or cropped."""
         distances_N = np.bitwise_count(self._looks.hashes_N ^ np.uint64(row["perceptual_hash"]))
-        if not len(near := np.flatnonzero(distances_N <= _MAX_DISTANCE)):
-            return []
-        own = Looks.of(pa.Table.from_pylist([{name: row[name] for name in COLUMNS}], SCHEMA))
-        like = (self._looks.first_like(own, 0, one, _MAX_COLOUR_DIFFERENCE) for one in near[:, None])
+        found = self._crops.find_originals(row)
+        if len(near := np.flatnonzero(distances_N <= _MAX_DISTANCE)):
+            own = Looks.of(pa.Table.from_pylist([{name: row[name] for name in COLUMNS}], SCHEMA))
+            like = (self._looks.first_like(own, 0, one, _MAX_COLOUR_DIFFERENCE) for one in near[:, None])
+            found += (at for at in like if at is not None)
         count = len(self._looks) // 2  # The mirrored signatures follow the others.
-        return sorted({int(at) % count for at, found in zip(near, like, strict=True) if found is not None})
+        return sorted({at % count for at in found})
 
     def overlaps_clip(self, row: Mapping[str, Any]) -> bool:
         """Return whether a row is a video clip that shares some time with a forgotten clip of its video."""

@@ -2,16 +2,25 @@
 
 import json
 import shutil
+from contextlib import nullcontext
+from random import Random
 
 import pyarrow.parquet as pq
 import pytest
 from PIL import Image
 from tests.copied_images import COPIES, encode_jpeg, make_image
 from tests.pipelines.test_unified import ONE_WORKER, call
+from tests.unfitted import draft
 from tests.unified_inputs import FOLDERS, STAGES, as_options, name_sources, write_unified_inputs, write_video
+from text_curation import Curation
 
-from nextscale import Project
+from nextscale import Project, UserError
+from nextscale.assets.execution.preflight import refuse_pending_rejections
+from nextscale.assets.graph import job_assets
+from nextscale.assets.home.corrections import add_actions
 from nextscale.infra.families import SOURCE_SPECS
+from nextscale.jobs.curate.corrections.log import Target
+from nextscale.jobs.ingest.sources.settings import TextJsonlSource
 from nextscale.jobs.tokenize.tokenizer.dataset import find_pictures, hold_out_images
 
 pytestmark = pytest.mark.usefixtures("ray_session")
@@ -48,6 +57,7 @@ def move_into_splits(folder):
     shutil.rmtree(folder / "videos")
     for number, split in enumerate(SPLITS):
         write_video(folder / f"videos/{split}_{number}.mp4", number)
+    shutil.copy(folder / "videos/test_3.mp4", folder / "videos/train_9.mp4")
     for family in ("texts", "dialogues"):
         rows = (folder / family / "rows.jsonl").read_text().splitlines(keepends=True)
         (folder / family / "rows.jsonl").unlink()
@@ -114,6 +124,13 @@ def test_a_resized_copy_of_a_test_image_in_another_drop_is_not_trained_on(packed
     assert not [name for _, name in sources_in(home, "packs") if COPY in name]
 
 
+def test_a_copy_of_a_test_video_is_rejected(packed):
+    rows = read_rows(packed[0], "curated/video/filtered/*/*/data/catalogue.parquet")
+    assert {row["source"].partition("#")[0] for row in rows if row["reason"] == "test_copy"} == {
+        "train_9.mp4"
+    }
+
+
 def test_the_webdataset_keeps_the_splits_apart(packed):
     project = Project(home=packed[0])
     training, validation = (
@@ -131,13 +148,15 @@ def test_the_webdataset_keeps_the_splits_apart(packed):
 def test_a_copy_of_a_test_image_in_the_same_drop_is_rejected_by_curation(tmp_path):
     files = {f"train/{kind}.jpg": make(make_image(n)) for n, (kind, make) in enumerate(COPIES.items())}
     files |= {f"test/{n}.jpg": encode_jpeg(make_image(n)) for n in range(len(COPIES))}
+    files |= {"test/whole.jpg": encode_jpeg(make_image(7))}
+    files |= {"train/crop.jpg": encode_jpeg(make_image(7).crop((14, 4, 184, 130)))}
     for name, data in (files | {"train/other.jpg": encode_jpeg(make_image(9))}).items():
         (path := tmp_path / "photos" / name).parent.mkdir(parents=True, exist_ok=True)
         path.write_bytes(data)
     options = ["--recipe", "folder", "--set", "sources.t2i.uri=photos", "--select", "t2i/deduplicated"]
     assert call(tmp_path / "home", "run", *options).returncode == 0
     rows = read_rows(tmp_path / "home", "curated/t2i/deduplicated/*/*/data/catalogue.parquet")
-    expected = {f"train/{kind}.jpg": "test_copy" for kind in COPIES} | {"train/other.jpg": None}
+    expected = {f"train/{kind}.jpg": "test_copy" for kind in (*COPIES, "crop")} | {"train/other.jpg": None}
     assert {row["source"]: row["reason"] for row in rows} == expected
 
 
@@ -174,3 +193,28 @@ def test_an_export_keeps_the_splits(packed, tmp_path, family, form):
         names = [row["source"] for row in rows["json"]] if form == "webdataset" else rows["source"]
         assert {name.partition("/")[0] for name in names} == {split[:3].replace("tra", "train")}
         assert not [name for name in names if COPY in name]
+
+
+def test_equal_and_nearly_equal_copies_of_test_texts_are_rejected_across_drops(tmp_path):
+    def write(seed):
+        return "The end of " + " ".join(f"word{number}" for number in Random(seed).sample(range(999), 200))
+
+    texts = {"train": [write(0), f"{write(1).upper()} more", write(2)], "test": [write(0), write(1)]}
+    (folder := tmp_path / "texts").mkdir()
+    for split, some in texts.items():
+        (folder / f"{split}.jsonl").write_text("".join(json.dumps({"text": one}) + "\n" for one in some))
+    mixed = Curation(tmp_path, TextJsonlSource(uri=str(folder)), drops=2).run(workers=1)
+    rows = read_rows(mixed, "data/catalogue.parquet")
+    assert [row["reason"] for row in rows if "train" in row["source"]] == ["test_copy", "test_copy", None]
+
+
+@pytest.mark.parametrize(
+    ("kind", "family", "stops"), [("reject", "t2i", True), ("keep", "t2i", False), ("reject", "web", False)]
+)
+def test_a_pending_rejection_stops_the_packing_of_its_family(tmp_path, kind, family, stops):
+    project = draft(str(tmp_path), "folder", [f"sources.t2i.uri={tmp_path}"]).project()
+    packs = [one for one in job_assets(project.recipe) if one.group == "packing"]
+    add_actions(project.home, family, [(kind, {"0" * 16: Target(name="a.jpg")})])
+    refuse_pending_rejections(project, job_assets(project.recipe)[:1])
+    with pytest.raises(UserError, match="correct --apply") if stops else nullcontext():
+        refuse_pending_rejections(project, packs)

@@ -122,7 +122,7 @@ def test_a_finished_home_opens_and_no_stored_file_changes(old):
     by_release = {"0.1.0": set(outputs)} | {f"0.{minor}.0": {"t2i/scored"} for minor in range(5, 9)}
     unsigned = {key for key in outputs if key.startswith(("tokens/", "packs/", "t2i/deduplicated"))}
     expected = by_release.get(old.release, corrected) | unsigned | {"text/scored", "training/alignment"}
-    assert outdated == ({"t2i/scored"} if old.release == "0.9.0" else expected)
+    assert outdated == ({"t2i/scored", "t2i/deduplicated"} if old.release == "0.9.0" else expected)
     assert {one["state"] for one in outputs.values()} <= {"outdated", "fresh"}
     (model,) = old.models("pretrain")
     assert (model["recipe"], model["step"], model["folder"]) == ("small", 12, outputs[LAST[0]]["folder"])

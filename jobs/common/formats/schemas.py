@@ -53,7 +53,7 @@ SEGMENT = pa.struct(
     [
         ("kind", pa.string()),  # text | image
         ("length", pa.int32()),  # number of text ids, or of image tokens over all scales
-        ("schedule", pa.string()),  # images only
+        ("schedule", pa.string()),  # an image's schedule, or `_MASKED_ANSWER` for such a text
         ("loss", pa.bool_()),
     ]
 )
@@ -112,6 +112,9 @@ PACKS_SCHEMA = pa.schema(
 )
 
 
+_MASKED_ANSWER = "masked_answer"
+"""The mark of a masked answer. It uses a column that texts leave empty, so all files have one schema."""
+
 _NO_IDS: npt.NDArray[np.uint32] = np.empty(0, np.uint32)
 _NO_CODES: npt.NDArray[np.uint16] = np.empty(0, np.uint16)
 
@@ -131,6 +134,8 @@ class SegmentTokens:
     inputs: npt.NDArray[np.uint16] = field(default_factory=lambda: _NO_CODES)
     other_views: tuple[tuple[npt.NDArray[np.uint16], npt.NDArray[np.uint16]], ...] = ()
     """The targets and inputs of further crops and flips of the image."""
+    is_masked_answer: bool = False
+    """Whether a text without a loss is an assistant's turn."""
 
     @classmethod
     def of_views(
@@ -188,7 +193,7 @@ def to_row(document: DocumentTokens, tokens: int, pairs: int, origins: Sequence[
             {
                 "kind": s.kind,
                 "length": len(s.ids) if s.kind == "text" else len(s.targets),
-                "schedule": s.schedule or None,
+                "schedule": _MASKED_ANSWER if s.is_masked_answer else s.schedule or None,
                 "loss": s.loss,
             }
             for s in document.segments
@@ -223,7 +228,8 @@ def from_row(row: dict[str, Any]) -> DocumentTokens:
     id_at = code_at = 0
     for s in row["segments"]:
         if s["kind"] == "text":
-            segments.append(SegmentTokens("text", s["loss"], ids[id_at : id_at + s["length"]]))
+            own, is_masked = ids[id_at : id_at + s["length"]], s["schedule"] == _MASKED_ANSWER
+            segments.append(SegmentTokens("text", s["loss"], own, is_masked_answer=is_masked))
             id_at += s["length"]
         else:
             place = slice(code_at, code_at + s["length"])

@@ -3,9 +3,9 @@
     <user> What is this? <assistant> A red circle. <end> <user> And how many? <assistant> One. <end>
 
 In a dialogue, the loss covers only the answers and their end markers. Segments without a loss become
-questions. If every segment of a document has a loss, its leading text becomes the question, and the rest (an
-image, or a whole story) becomes the answer. A text-only document with a loss on every segment stays plain. In
-plain documents, questions and answers are on separate lines.
+questions, except masked answers. If every segment of a document has a loss, its leading text becomes the
+question, and the rest (an image, or a whole story) becomes the answer. A text-only document with a loss on
+every segment stays plain. In plain documents, questions and answers are on separate lines.
 
 A system prompt is the first line of a plain document. So if a document starts with a text, a line break and a
 further segment, all without a loss, that text is its system prompt. If the tokenizer has no system markers,
@@ -51,9 +51,9 @@ def tokenize_segments(
     found: list[SegmentTokens] = []
     for number, (segment, after) in enumerate(pairwise([*segments, None])):
         if isinstance(segment, TextSegment):
-            ids = encode_answer(segment.text, text) if segment.loss else text.encode(segment.text)
-            found.append(_text(ids, segment.loss))
-            ends_turn = isinstance(after, TextSegment) and after.loss != segment.loss
+            ids = encode_answer(segment.text, text) if segment.is_answer else text.encode(segment.text)
+            found.append(replace(_text(ids, segment.loss), is_masked_answer=segment.is_masked_answer))
+            ends_turn = isinstance(after, TextSegment) and after.is_answer != segment.is_answer
             if ends_turn or (has_system_prompt and not number):
                 found.append(_text(text.encode(LINE_BREAK)))
         elif segment:
@@ -116,7 +116,7 @@ def as_dialogue(document: DocumentTokens, text: TextTokenizer) -> DocumentTokens
     segments = _mark_turns(document.segments, text.markers, text)
     # The end token is appended to every document anyway.
     if _answers(document.segments)[-1] and text.markers.end != (text.end_id,):
-        segments += (_text(text.markers.end, loss=True),)
+        segments += (_text(text.markers.end, loss=not document.segments[-1].is_masked_answer),)
     return replace(document, segments=segments)
 
 
@@ -129,7 +129,7 @@ def _mark_turns(segments: Segments, markers: Markers, text: TextTokenizer) -> tu
     line_break = text.encode(LINE_BREAK)
     # With some tokenizers the line break is empty, like the `ids` of an image segment.
     is_break = [one.kind == "text" and one.ids.tolist() == line_break for one in segments]
-    has_prompt = is_break[:3] == [False, True, False] and not any(one.loss for one in segments[:3])
+    has_prompt = is_break[:3] == [False, True, False] and not any(map(_is_answer, segments[:3]))
     turns = [one for one, is_dropped in zip(segments, is_break, strict=True) if not is_dropped]
     opening, space = _build_opening(turns.pop(0) if has_prompt else None, markers, text)
     return (*opening, *_add_markers(turns, markers, text, space))
@@ -155,17 +155,17 @@ def _add_markers(
     segments: Segments, markers: Markers, text: TextTokenizer, space: str
 ) -> Iterator[SegmentTokens]:
     """Yield a dialogue's segments with chat markers between the turns, and a loss only on the answers."""
-    was_answer = False
+    was_answer = was_masked = False
     for segment, is_answer in zip(segments, _answers(segments), strict=True):
         if is_answer and not was_answer:
             opening, space = _open_answer(segment, markers, text)
             yield _text(opening)
         elif was_answer and not is_answer:
-            yield _text(markers.end, loss=True)
+            yield _text(markers.end, loss=not was_masked)
             yield _text(markers.go_on)
             space = markers.question_space
         yield replace(_prepend_space(space, segment, text), loss=segment.loss and is_answer)
-        was_answer, space = is_answer, ""
+        was_answer, was_masked, space = is_answer, segment.is_masked_answer, ""
 
 
 def _open_answer(answer: SegmentTokens, markers: Markers, text: TextTokenizer) -> tuple[Sequence[int], str]:
@@ -193,13 +193,17 @@ def _prepend_space(space: str, segment: SegmentTokens, text: TextTokenizer) -> S
 
 def _answers(segments: Segments) -> list[bool]:
     """Return, for each segment of a document, whether it belongs to an answer."""
-    learnt = [segment.loss for segment in segments]
+    learnt = list(map(_is_answer, segments))
     for number, (drawn, read) in enumerate(pairwise(segments), 1):
         is_same = drawn.kind == read.kind == "image" and np.array_equal(drawn.targets, read.targets)
         # A generated image that is repeated as an input belongs to the answer that generated it.
         if drawn.loss and is_same:
             learnt[number] = True
     return list(accumulate((segment.kind == "image" for segment in segments), or_)) if all(learnt) else learnt
+
+
+def _is_answer(segment: SegmentTokens) -> bool:
+    return segment.loss or segment.is_masked_answer
 
 
 def _text(ids: Sequence[int], loss: bool = False) -> SegmentTokens:

@@ -38,7 +38,7 @@ from nextscale.infra.families import (
 from nextscale.infra.outputs.document import Family
 from nextscale.jobs.benchmarks.decontamination.settings import Dataset
 from nextscale.jobs.benchmarks.settings import Benchmarks
-from nextscale.jobs.common.fingerprints.shipped_models import find_shipped
+from nextscale.jobs.common.fingerprints.shipped_models import find_shipped, is_shipped_model
 from nextscale.jobs.common.models.card_settings import Card
 from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.common.recipe.code_revisions import CodeRevisions
@@ -422,9 +422,9 @@ class Recipe(Section):
                 if steps and not all(1 <= step <= steps or step == BEST for step in found[1]):
                     raise ValueError(f"stages.{name}.start_from: {found[0]} has steps 1 to {steps}")
                 continue
-            if start is None or "/" in start or os.path.exists(start):
+            if start is None or "/" in start or os.path.exists(start) or is_shipped_model(start):
                 continue
-            what = f"{start!r} is neither an earlier stage nor a folder; earlier stages are {earlier}"
+            what = f"{start!r} is neither an earlier stage nor a model; earlier stages are {earlier}"
             raise ValueError(f"stages.{name}.start_from: {what}")
         return self
 

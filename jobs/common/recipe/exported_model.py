@@ -8,11 +8,12 @@ from pathlib import Path
 from typing import Any
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.files import storage
 from nextscale.infra.files.text import decode_text
 from nextscale.jobs.common.fingerprints.pins import find_usable_pin
 from nextscale.jobs.common.fingerprints.shipped_models import SETTINGS
 from nextscale.jobs.common.models.errors import blame_setting
-from nextscale.jobs.common.models.resolve import find_export
+from nextscale.jobs.common.models.resolve import find_export, resolve
 from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.tokenize.extract.settings import FrameLevel
 from nextscale.model.hub import PIN, is_hub_name
@@ -56,6 +57,19 @@ def read_exported_model(name: str, home: str | None) -> ExportedModel | None:
     with blame_setting(PRETRAINED, "Check the name"):
         export = find_export(f"{name}{PIN}{commit}" if commit else name)
     return _read_export(name, Path(export.folder)) if export else None
+
+
+def reads_dialogues(name: str) -> bool:
+    """Return whether the transformer that a `start_from` names was trained in chat format.
+
+    Raises:
+        UserError: the model does not exist.
+    """
+    with blame_setting("start_from", "Check the name"):
+        folder = resolve(name).transformer
+    # The output of a training has its model in a subfolder.
+    files = (storage.find_bytes(storage.join(folder, one)) for one in ("config.json", "model/config.json"))
+    return json.loads(next(filter(None, files), b"{}")).get("dialogue") is True
 
 
 def _read_export(name: str, folder: Path) -> ExportedModel:

@@ -18,8 +18,10 @@ Verbs that are also nouns (a mirror, a pan) count only at the beginning of the i
 from __future__ import annotations
 
 import re
+from functools import lru_cache
 
 from nextscale.jobs.curate.captions import normalise
+from nextscale.jobs.curate.scores.language import is_in_other_language
 from nextscale.jobs.ingest.sources.settings import EditTask
 
 Rule = tuple[EditTask, re.Pattern[str]]
@@ -66,18 +68,28 @@ def task_by_words(instruction: str) -> EditTask | None:
 
 
 def mentions_tone(instruction: str) -> bool:
-    """Return whether an English instruction may ask for other colours or light in the whole image."""
-    return _TONE_WORDS.search(normalise(instruction)) is not None
+    """Return whether an instruction may ask for other colours or light in the whole image."""
+    return _may_mention(_TONE_WORDS, instruction)
 
 
 def mentions_detail(instruction: str) -> bool:
-    """Return whether an English instruction may ask for more or less fine detail, as blurring does."""
-    return _DETAIL_WORDS.search(normalise(instruction)) is not None
+    """Return whether an instruction may ask for more or less fine detail, as blurring does."""
+    return _may_mention(_DETAIL_WORDS, instruction)
 
 
 def mentions_framing(instruction: str) -> bool:
-    """Return whether an English instruction may ask to move the whole image, as adding a border does."""
-    return _FRAMING_WORDS.search(normalise(instruction)) is not None
+    """Return whether an instruction may ask to move the whole image, as adding a border does."""
+    return _may_mention(_FRAMING_WORDS, instruction)
+
+
+def _may_mention(words: re.Pattern[str], instruction: str) -> bool:
+    """Return whether an instruction has some English words, or is in a language that hides them from us."""
+    return bool(words.search(normalise(instruction))) or _is_foreign(instruction)
+
+
+@lru_cache(maxsize=4096)
+def _is_foreign(instruction: str) -> bool:
+    return is_in_other_language(instruction, ["en"])
 
 
 def _compile_words(*choices: str) -> re.Pattern[str]:

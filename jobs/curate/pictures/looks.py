@@ -117,12 +117,12 @@ class Looks:
             if len(rows):
                 rows = rows[colour_difference(one_C, self.colours_NC[rows]) <= max_colour_difference]
             if len(rows) and not np.array_equal(self.luminance_NL[rows[0]], one_L):
-                rows = rows[self._other_detail(one_L, rows) <= MAX_OTHER_DETAIL]
+                rows = rows[self.measure_other_detail(one_L, rows) <= MAX_OTHER_DETAIL]
             if len(rows):
                 return int(rows[0])
         return None
 
-    def _other_detail(self, one_L: Bytes, rows: Ints) -> Floats:
+    def measure_other_detail(self, one_L: Bytes, rows: Ints) -> Floats:
         """Measure how much each image in `rows` differs in fine detail from the luminance grid `one_L`.
 
         `one_L` is first fitted to the image by a small shift, scaling, or change of brightness, contrast or

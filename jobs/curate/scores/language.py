@@ -36,6 +36,9 @@ _CLEAR, _LIKELY, _WEAK, _NONE = 1.0, 0.7, 0.5, 0.3
 _CERTAIN = 0.9
 """The probability of one language that counts as evidence. Borrowed words resemble several languages."""
 
+_CLEARLY_OTHER = 0.1
+"""The score below which a rule stands back. It is above the limit for rejecting, as less is at stake."""
+
 _LIST_SEPARATOR = regex.compile(r"[,;|/•·]| [-–—] ")
 _MIN_PHRASE_WORDS = 4
 """The number of words below which a phrase may be the name of a dish, a product or a place."""
@@ -112,6 +115,15 @@ class Identifier:
         if chance >= _CERTAIN:
             return _CLEAR if is_long else _LIKELY
         return _LIKELY if len(lengths) == 1 and balance == 0 and has_linking_word(text) else _WEAK
+
+
+def is_in_other_language(text: str, known: Sequence[str]) -> bool:
+    """Return whether a text is clearly in none of the languages for which a rule has words.
+
+    Such a rule must not judge the text.
+    """
+    ((score, code),) = Identifier(known)([text])
+    return score < _CLEARLY_OTHER and (code != UNDETERMINED or count_foreign_function_words(text, known) > 0)
 
 
 @cache

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from nextscale.infra.outputs.catalogue import SOURCE_CHANGED, Counts
-from nextscale.infra.outputs.document import Document, TextSegment
+from nextscale.infra.outputs.document import Document
 from nextscale.infra.outputs.manifest import FileEntry, Output, Receipt
 from nextscale.infra.outputs.splits import split_metadata
 from nextscale.jobs.common.formats.tar_writer import publish_documents
@@ -49,7 +49,7 @@ def text_documents(part: ShardRows, source: Source, max_bytes: int) -> Iterator[
         document = Document(
             sample_id=row["sample_id"],
             family=FAMILY,
-            segments=tuple(TextSegment(text=turn.text, loss=turn.role == "assistant") for turn in turns),
+            segments=tuple(turn.to_segment() for turn in turns),
             metadata={"source": row["source"], "subset": row["subset"]} | split_metadata(record.split),
         )
         yield document, len(record.text.encode())

@@ -9,7 +9,7 @@ _TEXTS = {
     "word_length": "Average characters per word.",
     "symbols": "Hash signs and ellipses per word.",
     "alphabetic": "Share of the words that have a letter.",
-    "stop_words": "Number of different stop words.",
+    "stop_words": "Number of different stop words; empty for a language that has no list of them.",
     "bullet_lines": "Share of the lines that start with a bullet.",
     "ellipsis_lines": "Share of the lines that end with an ellipsis.",
     "repeated_lines": "Share of the lines that repeat another.",

@@ -19,6 +19,7 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from nextscale.jobs.common.media.words import fold_each, stands_alone, words
+from nextscale.jobs.curate.scores.language import is_in_other_language
 from nextscale.jobs.curate.text.minhash import compute_minhashes
 
 Integers = npt.NDArray[np.int64]
@@ -36,6 +37,11 @@ _STOP_PHRASES = (
     *("သည်", "ကို", "များ", "နှင့်", "တွင်"),  # Burmese
 )
 """The stop words of scripts without spaces between words. They are matched anywhere in the text."""
+
+_LANGUAGES = ("en", "zh", "wuu", "yue", "ja", "th", "lo", "km", "my")
+"""The languages that have stop words here."""
+_MANY_STOP_WORDS = 6
+"""The number of stop words from which a text's language is not identified, which saves most of the time."""
 
 _USUAL_LENGTH = 5
 """The word length that is assumed for a character which counts as a whole word, as in Chinese."""
@@ -73,7 +79,8 @@ class _Words:
 def measure_texts(texts: Sequence[str]) -> list[dict[str, Any]]:
     """Return each text's statistics and signature: the columns of text/scored from `characters` onwards.
 
-    A text's measures do not depend on the other texts. The statistics of an empty text are 0.
+    A text's measures do not depend on the other texts. The statistics of an empty text are 0. The stop
+    words and the word length of a text in another language are None, because their limits do not suit it.
     """
     if not texts:
         return []
@@ -107,7 +114,11 @@ def measure_texts(texts: Sequence[str]) -> list[dict[str, Any]]:
         "top_phrase": _measure_top_phrases(found, lowered) / np.maximum(1, characters_N),
     }
     rows = zip(*(one.tolist() for one in columns.values()), _compute_signatures(found, folded), strict=True)
-    return [dict(zip((*columns, "signature"), row, strict=True)) for row in rows]
+    measured = [dict(zip((*columns, "signature"), row, strict=True)) for row in rows]
+    for text, row in zip(texts, measured, strict=True):
+        if row["stop_words"] < _MANY_STOP_WORDS and is_in_other_language(text, _LANGUAGES):
+            row |= {"stop_words": None, "word_length": None}
+    return measured
 
 
 def _to_array(values: Iterable[int]) -> Integers:

@@ -13,11 +13,13 @@ from functools import partial
 from itertools import groupby
 
 import pyarrow as pa
+import pyarrow.compute as pc
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.outputs.catalogue import BASE_FIELDS, SOURCE_CHANGED, Counts, count_rows
 from nextscale.infra.outputs.manifest import Manifest, Output, read_manifest
+from nextscale.infra.outputs.splits import REASONS, TEST, TEST_COPY
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.charts.bars import bar_chart
 from nextscale.jobs.common.runtime.units import Unit, run_units
@@ -37,8 +39,9 @@ from nextscale.jobs.curate.quotas import choose
 from nextscale.jobs.curate.show import show, show_stages
 from nextscale.jobs.curate.text.dialogue_copies import SENTENCES
 from nextscale.jobs.curate.text.documents import write_unit
+from nextscale.jobs.curate.text.minhash import find_near_duplicates
 from nextscale.jobs.curate.text.score import FAMILY
-from nextscale.jobs.curate.text.settings import TextMixSettings
+from nextscale.jobs.curate.text.settings import TextDuplicates, TextMixSettings
 from nextscale.jobs.ingest.sources.shards import read_shards
 
 STAGES = ("scored", "filtered", "mixed")
@@ -61,13 +64,18 @@ def run(spec: JobSpec[TextMixSettings], report: Reporter) -> Manifest:
     if not drops:  # The source is empty, and the recipe goes on without it.
         empty = output.publish_table(CATALOGUE, pa.schema(BASE_FIELDS).empty_table())
         return commit(spec, [empty], Counts(), {"texts": 0, "characters": 0, "subsets": {}})
-    earlier = merge([_drop_hashes(rejected_before(folder)) for folder in drops.values()])
-    passed = []
+    before, tests, passed = [], list[Row](), []
+    for rows in map(rejected_before, drops.values()):
+        tests += _list_texts(rows.filter(pc.equal(rows["reason"], REASONS[TEST])))
+        before.append(_drop_hashes(rows))
+    earlier, copies = merge(before), dict[str, str]()
     for drop, folder in drops.items():
-        rows = _drop_hashes(kept_rows(read_catalogue(folder)))
+        rows = kept_rows(read_catalogue(folder))
+        copies |= _find_test_copies(_list_texts(rows), tests) if tests else {}
+        rows = _drop_hashes(rows)
         passed.append(rows.append_column("drop", pa.array([drop] * len(rows), pa.string())))
     rejected = {_part(subset) for subset in earlier["subset"].to_pylist()}
-    catalogue, subsets = _choose(merge(passed), rejected, spec.settings.weights, spec.seed)
+    catalogue, subsets = _choose(merge(passed), copies, rejected, spec.settings.weights, spec.seed)
     units = _plan(kept_rows(catalogue).select(_ROW).to_pylist(), drops)
     work = partial(write_unit, output=output, settings=spec.settings)
     receipts = run_units(output, units, work, report, spec.resources, noun="texts")
@@ -86,13 +94,41 @@ def run(spec: JobSpec[TextMixSettings], report: Reporter) -> Manifest:
     return commit(spec, files, count_rows(catalogue), figures)
 
 
+def _list_texts(rows: pa.Table) -> list[Row]:
+    """Return the columns by which texts are compared, for the rows that have been measured."""
+    names = [name for name in ("source", "sha256", "signature", "turns") if name in rows.column_names]
+    return [row for row in rows.select(names).to_pylist() if row.get("sha256")]
+
+
+def _find_test_copies(texts: list[Row], tests: list[Row]) -> dict[str, str]:
+    """Map the name of each text that equals a test text, or nearly does, to the name of that test text.
+
+    A dialogue must be equal, because different questions about one passage have similar signatures.
+    """
+    names = {one["sha256"]: one["source"] for one in tests}
+    tests, prose = ([one for one in some if not one.get("turns")] for some in (tests, texts))
+    firsts = find_near_duplicates(
+        [one["signature"] for one in (*tests, *prose)],
+        TextDuplicates().min_similarity,
+        lambda first, second: first < len(tests) <= second,
+    )
+    pairs = zip(prose, firsts[len(tests) :], strict=True)
+    near = {one["source"]: tests[first]["source"] for one, first in pairs if first is not None}
+    return near | {one["source"]: names[one["sha256"]] for one in texts if one["sha256"] in names}
+
+
 def _choose(
-    catalogue: pa.Table, rejected: set[str], weights: Mapping[str, float], seed: int
+    catalogue: pa.Table,
+    copies: Mapping[str, str],
+    rejected: set[str],
+    weights: Mapping[str, float],
+    seed: int,
 ) -> tuple[pa.Table, dict[str, dict[str, int]]]:
-    """Reject the texts that also occur in another drop, and the texts beyond their subset's quota.
+    """Reject the texts that the test split or another drop has too, and those beyond their quota.
 
     Args:
         catalogue: the texts of all drops that passed the filters.
+        copies: the name of the test text of which a text is a copy, by the copy's name.
         rejected: the names of the subsets in which the filters rejected texts.
         weights: the relative weight of each subset.
         seed: the seed that, with the sample ids, decides which texts are taken.
@@ -104,7 +140,10 @@ def _choose(
     firsts = exact_duplicates(catalogue["sha256"].to_pylist())
     reasons: list[str | None] = [None if first is None else "exact_duplicate" for first in firsts]
     details: list[str | None] = [None if first is None else "of a text of another drop" for first in firsts]
-    left = [number for number, first in enumerate(firsts) if first is None]
+    for number, name in enumerate(catalogue["source"].to_pylist() if copies else ()):
+        if name in copies:
+            reasons[number], details[number] = TEST_COPY, f"like {copies[name]}"
+    left = [number for number, reason in enumerate(reasons) if reason is None]
     rows = catalogue.take(pa.array(left, pa.int64()))
     subsets, sizes = [_part(subset) for subset in rows["subset"].to_pylist()], rows["characters"].to_pylist()
     available: Counter[str] = Counter()

@@ -124,7 +124,7 @@ def _add_measures(rows: Iterable[Row]) -> Iterator[Row]:
 def _content(record: TextRecord) -> bytes:
     """Return the bytes from which a text's id and checksum are computed. A dialogue's include the roles."""
     if isinstance(record, ChatRecord):
-        return json.dumps([(turn.role, turn.text) for turn in record.turns]).encode()
+        return json.dumps([(turn.speaker, turn.text) for turn in record.turns]).encode()
     return (record.text or "").encode()
 
 

@@ -31,7 +31,7 @@ class TextFilters(Section):
     """Minimum fraction of words that contain a letter. Lower it for mathematics."""
     min_stop_words: int = Field(default=2, ge=0)
     """Minimum number of distinct stop words. There are lists for English, Chinese, Japanese, Thai, Lao, Khmer
-    and Burmese; set it to 0 for other languages."""
+    and Burmese. A text in another language passes this limit, and those on the word length."""
     max_bullet_lines: float = Field(default=0.9, ge=0, le=1)
     """Maximum fraction of lines that start with a bullet."""
     max_ellipsis_lines: float = Field(default=0.3, ge=0, le=1)

@@ -99,11 +99,13 @@ def check_turns(record: DialogueRecord, findings: Findings) -> DialogueRecord:
     def clean(text: str, role: str) -> str:
         if role == "assistant" and IMAGE_MARK not in text:
             return findings.check(text, purpose="reply") or text
-        # A user's turn is not learnt, so a fault in it does not cost the dialogue.
+        # Any other turn is not learnt, so a fault in it does not cost the dialogue.
         pieces = text.split(IMAGE_MARK)
         return IMAGE_MARK.join(findings.check_context(piece) for piece in pieces)
 
-    return replace(record, turns=tuple(replace(one, text=clean(one.text, one.role)) for one in record.turns))
+    return replace(
+        record, turns=tuple(replace(one, text=clean(one.text, one.speaker)) for one in record.turns)
+    )
 
 
 def record_id(record: DialogueRecord) -> int:
@@ -111,7 +113,8 @@ def record_id(record: DialogueRecord) -> int:
     if not record.turns:
         return sample_id(FAMILY, [b"", record.source.encode()])
     turns = [
-        f"{turn.role}: {turn.text}".encode("utf-8", "replace") for turn in merge_system_prompt(record.turns)
+        f"{turn.speaker}: {turn.text}".encode("utf-8", "replace")
+        for turn in merge_system_prompt(record.turns)
     ]
     return sample_id(FAMILY, [*turns, *record.images])
 

@@ -105,7 +105,7 @@ def _segments(record: DialogueRecord, pictures: list[ImageSegment]) -> Iterator[
     has_marks = any(IMAGE_MARK in turn.text for turn in record.turns)
     for turn in record.turns:
         if turn.role != "user":
-            yield TextSegment(text=turn.text, loss=turn.role == "assistant")
+            yield turn.to_segment()
             continue
         parts: list[str | ImageSegment] = join_parts(
             split_at_placeholders(turn.text, left) if has_marks else [*left, turn.text]

@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import math
 from collections import Counter
+from collections.abc import Mapping
 from typing import Any
 
 import numpy as np
@@ -18,6 +19,7 @@ import pyarrow as pa
 from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.outputs.document import format_id
 from nextscale.infra.outputs.manifest import Manifest, Output
+from nextscale.infra.outputs.splits import TEST, TEST_COPY
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.media.words import fold, whole_words
 from nextscale.jobs.curate.catalogue import exact_duplicates, in_order, read_catalogue, reject, set_column
@@ -28,6 +30,7 @@ from nextscale.jobs.curate.pictures.settings import Captions, Duplicates
 from nextscale.jobs.curate.quotas import choose
 from nextscale.jobs.curate.rules import judge
 from nextscale.jobs.curate.scores.join import with_scores
+from nextscale.jobs.curate.split_copies import find_split_copies
 from nextscale.jobs.curate.stages import publish_decided, read_scores
 from nextscale.jobs.curate.video.copies import SIGNATURE, find_copies
 from nextscale.jobs.curate.video.originals import CROP
@@ -50,13 +53,18 @@ def run(spec: JobSpec[VideoFilterSettings], report: Reporter) -> Manifest:
     folder = only_input(spec, "video/scored")
     schema = CROPPED_SCHEMA if CROP in read_catalogue(folder).column_names else SCHEMA
     scores = with_scores(read_scores(folder, pa.schema([*schema, *OPTIONAL]), ("thumbnail",)), spec)
-    catalogue, quotas = decide(scores, spec.settings, spec.seed)
+    catalogue, quotas = decide(scores, spec.settings, spec.seed, find_split_copies([folder], TEST))
     show_clips(Output(spec.output), report, catalogue, folder)
     return publish_decided(spec, report, catalogue, folder, {"quotas": quotas}, "clips")
 
 
-def decide(scores: pa.Table, settings: VideoFilterSettings, seed: int) -> tuple[pa.Table, dict[str, Any]]:
+def decide(
+    scores: pa.Table, settings: VideoFilterSettings, seed: int, tests: Mapping[str, str] = {}
+) -> tuple[pa.Table, dict[str, Any]]:
     """Apply the quality rules, deduplication and class quotas to a table of clip scores.
+
+    Args:
+        tests: the name of the test clip of which a clip is a copy, by the copy's name.
 
     Returns:
         The catalogue, and the number of available clips and the quota of each class.
@@ -68,6 +76,9 @@ def decide(scores: pa.Table, settings: VideoFilterSettings, seed: int) -> tuple[
                 rule.measure, pa.array(_rank_clips(scores, _RANKED_BY[rule.measure], earlier))
             )
     reasons, details = judge(scores, RULES, settings.filters, settings.scores)
+    for row, name in enumerate(scores["source"].to_pylist() if tests else ()):
+        if name in tests:
+            reasons[row], details[row] = TEST_COPY, f"like {tests[name]}"
     ids = scores["sample_id"].to_pylist()
     for row, first in _find_duplicates(scores, reasons, settings.duplicates).items():
         reasons[row], details[row] = "near_duplicate", f"like {format_id(ids[first])}"

@@ -42,7 +42,7 @@ class PageFilters(TextFilters):
     min_alphabetic: float = Field(default=0.5, ge=0, le=1)
     """Minimum fraction of words that contain a letter."""
     min_stop_words: int = Field(default=0, ge=0)
-    """Minimum number of distinct stop words. Gopher's 2 rejects most languages that have no list."""
+    """Minimum number of distinct stop words."""
     max_repeated_lines: float = Field(default=0.5, ge=0, le=1)
     """Maximum fraction of lines that repeat an earlier line."""
     max_top_phrase: float = Field(default=0.4, ge=0, le=1)

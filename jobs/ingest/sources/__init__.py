@@ -34,6 +34,7 @@ from typing import Any, Literal, Self
 from nextscale.infra.families import SOURCE_SPECS, RecordKind
 from nextscale.infra.files.text import decode_text
 from nextscale.infra.outputs.catalogue import UNREADABLE_METADATA
+from nextscale.infra.outputs.document import TextSegment
 
 MAX_CAPTION_BYTES = 1 << 20
 """The maximum size of a caption file in bytes. Larger files are not read."""
@@ -121,6 +122,18 @@ class Turn:
 
     role: Role
     text: str
+    is_masked: bool = False
+    """Whether the turn is an answer that is read but not learnt."""
+
+    def to_segment(self) -> TextSegment:
+        """Return the turn as one text of a document."""
+        is_learnt = self.role == "assistant" and not self.is_masked
+        return TextSegment(text=self.text, loss=is_learnt, is_masked_answer=self.is_masked)
+
+    @property
+    def speaker(self) -> str:
+        """The turn's role in the id of its dialogue, where a masked answer differs from a learnt one."""
+        return "masked" if self.is_masked else self.role
 
 
 @dataclass(frozen=True)

@@ -9,13 +9,16 @@ from __future__ import annotations
 
 import os
 from collections.abc import Callable
+from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
+from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.plugins.settings import plugins_in
 from nextscale.jobs.common.fingerprints.places import is_own_path, map_places
 from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.common.recipe.exported_model import reads_dialogues
 from nextscale.jobs.common.recipe.merge import Values, get_value
 from nextscale.jobs.reinforce.settings import Reinforcement
 from nextscale.jobs.train.settings import Stage
@@ -23,7 +26,7 @@ from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.models.resolve import choose_model, expand_name, is_stored_model
 from nextscale.pipelines.workspace.recipes.recipe_changes import list_changes
 from nextscale.pipelines.workspace.recipes.recipe_draft import Anchor
-from nextscale.pipelines.workspace.recipes.validation import list_starts
+from nextscale.pipelines.workspace.recipes.validation import list_stages, list_starts
 
 T = TypeVar("T", Stage, Reinforcement)
 
@@ -46,6 +49,17 @@ def find_start_names(home: str, values: Values) -> dict[str, str]:
     A model's name takes precedence over a folder of the same name in the working directory.
     """
     return {one["start_from"]: expand_name(home, one["start_from"]) for one in list_starts(values)}
+
+
+def find_dialogue_starts(home: str, before: Recipe | None, values: Values) -> frozenset[str]:
+    """Return each `start_from` that names a model of dialogues, of the stages that do not set `dialogue`."""
+    stages, found = list_stages(values), set[str]()
+    for start in (one.get("start_from") for one in stages.values() if "dialogue" not in one):
+        if isinstance(start, str) and start.partition("@")[0] not in stages:
+            with suppress(UserError, ValueError):  # The check before a run reports it.
+                name = _find_start_folder(home, before, expand_name(home, start)) if before else start
+                found |= {start} if reads_dialogues(name) else set()
+    return frozenset(found)
 
 
 def anchor_paths(recipe: Recipe, home: str, before: Recipe | None) -> Recipe:

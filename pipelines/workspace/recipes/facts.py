@@ -66,6 +66,8 @@ class Facts:
     """The keys that were recognised from the files of each source without a `kind`, by family."""
     start_names: Mapping[str, str] = field(default_factory=dict)
     """The text of each `start_from` that names a model of the home, and that text with the model's id."""
+    dialogue_starts: frozenset[str] = frozenset()
+    """The text of each `start_from` that names a model which was trained in chat format."""
     lacks_images: bool = False
     """Whether the image folder that the recipe's file names does not exist."""
     machines: Machines | None = None

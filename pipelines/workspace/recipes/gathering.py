@@ -22,7 +22,11 @@ from nextscale.jobs.common.recipe.fit_section import READINGS
 from nextscale.jobs.common.recipe.merge import Values, get_value
 from nextscale.jobs.plan.estimate.settings import Records
 from nextscale.pipelines.migrate.recipe_formats import convert_recipe
-from nextscale.pipelines.workspace.recipes.anchoring import find_start_names, make_weights_absolute
+from nextscale.pipelines.workspace.recipes.anchoring import (
+    find_dialogue_starts,
+    find_start_names,
+    make_weights_absolute,
+)
 from nextscale.pipelines.workspace.recipes.base_models import STAGE, read_base_models, read_recommendations
 from nextscale.pipelines.workspace.recipes.facts import Facts, Machines
 from nextscale.pipelines.workspace.recipes.fit_finetune import adapt_to_sources_and_model
@@ -58,6 +62,7 @@ def read_inputs(draft: Draft) -> Facts:
         recommendations=_find_recommendations(draft, merged.values),
         recognised_sources=_recognise_sources(merged.values) if draft.fit_section.mixture else {},
         start_names=find_start_names(draft.home, merged.values),
+        dialogue_starts=find_dialogue_starts(draft.home, draft.before, merged.values),
         lacks_images=bool(is_folder) and not os.path.isdir(os.path.expanduser(uri)),
     )
 

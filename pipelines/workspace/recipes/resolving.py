@@ -22,7 +22,12 @@ from nextscale.pipelines.workspace.recipes.fit_finetune import adapt_to_sources_
 from nextscale.pipelines.workspace.recipes.recipe_changes import to_json
 from nextscale.pipelines.workspace.recipes.recipe_choice import choose_recipe
 from nextscale.pipelines.workspace.recipes.recipe_draft import Draft
-from nextscale.pipelines.workspace.recipes.validation import derive_values, rename_starts, validate_model
+from nextscale.pipelines.workspace.recipes.validation import (
+    derive_values,
+    keep_chat_format,
+    rename_starts,
+    validate_model,
+)
 
 _TAXONOMY = "curation.t2i.topics.taxonomy"
 
@@ -71,6 +76,7 @@ def validate(draft: Draft, facts: Facts) -> Resolution:
     """
     merged = draft.apply_anchors(draft.merged)
     values = convert_recipe(merged.values, draft.home_file.recipe_format)[0]
+    values = keep_chat_format(values, facts.dialogue_starts)
     values = derive_values(replace(merged, values=values), facts.base_models)
     values.pop("fit", None)
     _put_own_topics_first(values, draft)

@@ -6,7 +6,7 @@ function of this file. The functions work on values before validation, in which 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from itertools import pairwise
 from typing import Any
@@ -85,6 +85,22 @@ def rename_starts(values: Values, names: Mapping[str, str]) -> Values:
     for training in list_starts(renamed):
         training["start_from"] = names.get(training["start_from"], training["start_from"])
     return renamed
+
+
+def keep_chat_format(values: Values, starts: Collection[str]) -> Values:
+    """Return a recipe's values with `dialogue` on in each stage that omits it and continues one of `starts`.
+
+    A stage may continue such a model through earlier stages.
+    """
+    kept: Values = copy_values(values) if starts else values
+    inheriting, previous = set[str](), ""
+    for name, stage in list_stages(kept).items():
+        start = str(stage.get("start_from") or previous)
+        if "dialogue" not in stage and (start in starts or start.partition("@")[0] in inheriting):
+            stage["dialogue"] = True
+            inheriting.add(name)
+        previous = name
+    return kept
 
 
 def _keep_last_length(merged: Merged, name: str, stage: Values) -> None:

@@ -2,9 +2,12 @@
 
 import numpy as np
 import pyarrow as pa
+from PIL import ImageOps
+from tests.copied_images import make_image
 
 from nextscale.jobs.curate.forgotten import SCHEMA, ForgottenImages
 from nextscale.jobs.curate.pictures.looks import mirror_signature
+from nextscale.jobs.curate.pictures.measures import compute_signature
 
 
 def test_a_table_is_searched_by_id_checksum_and_looks():
@@ -30,3 +33,19 @@ def test_a_table_is_searched_by_id_checksum_and_looks():
     found = images.select_images(pa.Table.from_pylist(rows, SCHEMA))
     assert found == [row["sample_id"] for row in rows if images.has(row)] == [0, 1, 2, 3, 7]
     assert images.select_images(SCHEMA.empty_table()) == []
+
+
+def test_slight_crops_of_a_forgotten_photo_are_recognised():
+    photo = make_image(0)
+    crops = [
+        photo.crop(box) for box in ((4, 3, 188, 141), (10, 7, 182, 137), (0, 0, 192, 130), (17, 0, 186, 144))
+    ]
+    copies = [*crops, ImageOps.mirror(crops[1])]
+    others = [*map(make_image, range(1, 9)), ImageOps.grayscale(crops[1]).convert("RGB")]
+    gone, *rows = (
+        compute_signature(one) | {"sample_id": number, "sha256": f"{number:064x}"}
+        for number, one in enumerate([photo, *copies, *others])
+    )
+    images = ForgottenImages(pa.Table.from_pylist([gone], SCHEMA))
+    found = images.select_images(pa.Table.from_pylist(rows, SCHEMA))
+    assert found == [row["sample_id"] for row in rows if images.has(row)] == [1, 2, 3, 4, 5]

@@ -130,7 +130,7 @@ def draft_dialogue(row: TableRow, columns: DialogueColumns, *, null_is_text: boo
     try:
         said = _with_choices(said, _choices_in(cells, columns)) if said[1:] else said
         value = said[0] if len(said) == 1 else join_columns(said)
-        turns, inline = parse_dialogue(value, len(listed), system)
+        turns, inline = parse_dialogue(value, len(listed), system, cells)
     except ValueError as error:
         return draft.reject("no_dialogue", str(error))
     mapped = {top_column(cells, name) for name in columns.names() if "." not in name}

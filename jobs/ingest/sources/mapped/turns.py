@@ -49,8 +49,12 @@ _LOSS_KEYS = (
     *("train", "training", "trainable"),
 )
 """The keys with which training tools weight an answer. An ordinary answer has 1 or true, or no value."""
-_MASK_KEYS = ("masked", "train_detail", "training_detail")
-"""The keys that exclude an answer, or parts of it, from the loss if they are set."""
+_ON, _OFF = (1, "1", "true", "True"), (0, "0", "false", "False")
+_PARTIAL_MASK_KEYS = ("train_detail", "training_detail")
+"""The keys that exclude parts of an answer from the loss if they are set."""
+_ROW_MASK_KEYS = ("loss_mask", "step_loss_mask")
+"""The columns that have a 0 or a 1 for each message of their row, or for each answer."""
+_CLOSED_THOUGHTS = re.compile(r"(?<![`'\"])</think>")
 _THOUGHT_KEYS = ("reasoning_content", "reasoning", "thinking")
 _OBJECT_MARK = re.compile("<bbox>|<ref-object>")
 """The pattern of the placeholders that ms-swift fills from a row's `objects`, differently for each model."""
@@ -60,7 +64,7 @@ _OTHER_MARK = re.compile(r"^<(?:video|audio)>|<(?:video|audio)>\Z")
 
 
 def parse_dialogue(
-    value: Any, images: int, system: str | None = None
+    value: Any, images: int, system: str | None = None, cells: Mapping[str, Any] = {}
 ) -> tuple[tuple[Turn, ...], list[Media]]:
     """Parse a visual dialogue, and return its turns and the images that its messages contain or name.
 
@@ -71,6 +75,7 @@ def parse_dialogue(
         images: the number of images that the row has in other columns. A format without image marks gets this
             many marks before its first question.
         system: a system prompt from another column.
+        cells: the row's columns, which may mask answers.
 
     Raises:
         ValueError: the value is not a dialogue of text and images. The error says why.
@@ -78,7 +83,7 @@ def parse_dialogue(
     entries = _as_list(parse_nested(value))
     turns: list[Turn] = []
     inline: list[Media] = []
-    for message in _as_messages(entries):
+    for message in apply_row_mask(list(_as_messages(entries)), cells):
         turn, own = parse_message(message)
         if (message.get("content"), message.get("value")) == (None, None) or not is_text(turn.text):
             raise ValueError("a turn without text")
@@ -95,6 +100,7 @@ def parse_dialogue(
         raise ValueError("no turns")
     if any(turn.role == "system" for turn in turns):
         raise ValueError("a system message after the first turn")
+    turns = drop_masked_end(turns)
     first = turns[0].text
     if not is_message(entries[0]) and not any(IMAGE_MARK in turn.text for turn in turns):
         first = f"{IMAGE_MARK}\n" * images + first
@@ -103,6 +109,42 @@ def parse_dialogue(
         return tuple(turns), inline
     found = (Turn("system", system), *turns)
     return merge_system_prompt(found) if IMAGE_MARK in system else found, inline
+
+
+def apply_row_mask(messages: list[Any], cells: Mapping[str, Any]) -> list[Any]:
+    """Return a row's messages, with each answer marked that a column such as `loss_mask` excludes.
+
+    Raises:
+        ValueError: the mask has a value neither for each message nor for each answer.
+    """
+    for key in _ROW_MASK_KEYS:
+        mask = parse_nested(cells.get(key))
+        if not isinstance(mask, list) or all(one in _ON for one in mask):
+            continue
+        answers = [n for n, one in enumerate(messages) if is_message(one) and _find_role(one) == "assistant"]
+        if len(mask) == len(messages):
+            mask = [mask[n] for n in answers]
+        if len(mask) != len(answers) or not all(one in _ON + _OFF for one in mask):
+            raise ValueError(f"{key} has no 0 or 1 for each message or for each answer")
+        masked = {n for n, value in zip(answers, mask, strict=True) if value in _OFF}
+        messages = [one | {"masked": True} if n in masked else one for n, one in enumerate(messages)]
+    return messages
+
+
+def drop_masked_end(turns: Sequence[Turn]) -> list[Turn]:
+    """Return a dialogue without its last exchanges if their answers are masked, as nothing learns from them.
+
+    Raises:
+        ValueError: every answer is masked.
+    """
+    if not turns[-1].is_masked:
+        return list(turns)
+    learnt = [n for n, turn in enumerate(turns) if turn.role == "assistant" and not turn.is_masked]
+    if not learnt:
+        raise ValueError("every answer is masked")
+    # An image stays with its question, because the row's images are matched with the marks by their number.
+    end = learnt[-1] + 1
+    return list(turns if any(IMAGE_MARK in turn.text for turn in turns[end:]) else turns[:end])
 
 
 def merge_system_prompt(turns: Sequence[Turn]) -> tuple[Turn, ...]:
@@ -166,20 +208,17 @@ def parse_message(message: Any) -> tuple[Turn, list[Media | None]]:
 
     Raises:
         ValueError: the message is not text and images from the system, the user or the assistant, or it
-            is an answer that must not be learnt like any other.
+            is an answer with a weight other than 0 or 1.
     """
     if not isinstance(message, dict):
         raise ValueError("a message that is not an object")
-    name = str(message.get("role") or message.get("from"))
-    if name.lower() not in _ROLES:
+    if (role := _find_role(message)) is None:
+        name = str(message.get("role") or message.get("from"))
         raise ValueError(f"a message with the role {name[:40]!r}")
     if any(parse_nested(message.get(key)) for key in _CALL_KEYS):
         raise ValueError("a message calls a tool")
     if any(parse_nested(message.get(key)) for key in _TOOL_KEYS):
         raise ValueError("a message offers tools")
-    role = _ROLES[name.lower()]
-    if role == "assistant":
-        _require_full_loss(message)
     content = message.get("content") or message.get("value") or ""
     text, images = "", list[Media | None]()
     for part in content if isinstance(content, list) else [content]:
@@ -192,7 +231,13 @@ def parse_message(message: Any) -> tuple[Turn, list[Media | None]]:
             text += piece
         else:
             raise ValueError("a message with content other than text")
-    return Turn(role, _prepend_thoughts(message, text) if role == "assistant" else text), images
+    if role != "assistant":
+        return Turn(role, text), images
+    return Turn(role, _prepend_thoughts(message, _open_thoughts(text)), _is_masked(message)), images
+
+
+def _find_role(message: Mapping[str, Any]) -> Role | None:
+    return _ROLES.get(str(message.get("role") or message.get("from")).lower())
 
 
 def _find_thoughts(part: Any) -> str | None:
@@ -204,11 +249,27 @@ def _find_thoughts(part: Any) -> str | None:
     )
 
 
-def _require_full_loss(answer: Mapping[str, Any]) -> None:
-    """Raise a `ValueError` if an answer is masked or weighted, which a document cannot express."""
-    marked = [key for key in _LOSS_KEYS if answer.get(key) not in (None, "", 1, "1", "true", "True")]
-    if key := next(iter(marked or filter(answer.get, _MASK_KEYS)), None):
-        raise ValueError(f"an answer has {key} {answer[key]!a:.40}, but all answers would be learnt alike")
+def _is_masked(answer: Mapping[str, Any]) -> bool:
+    """Return whether an answer is excluded from the loss.
+
+    Raises:
+        ValueError: the answer is weighted or partly masked, which a document cannot express.
+    """
+    weighted = [key for key in _LOSS_KEYS if answer.get(key) not in (None, "", *_ON, *_OFF)]
+    if key := next(iter(weighted or filter(answer.get, _PARTIAL_MASK_KEYS)), None):
+        raise ValueError(f"an answer has {key} {answer[key]!a:.40}, but is either learnt whole or masked")
+    return answer.get("masked") in _ON or any(answer.get(key) in _OFF for key in _LOSS_KEYS)
+
+
+def _open_thoughts(text: str) -> str:
+    """Add the opening tag to reasoning that lacks it, because the chat template had put it in the prompt.
+
+    A closing tag in quotes or in code is only mentioned.
+    """
+    end = _CLOSED_THOUGHTS.search(text) if "</think>" in text else None
+    if end is None or "<think>" in (thoughts := text[: end.start()]) or thoughts.count("`") % 2:
+        return text
+    return f"<think>\n{text.lstrip()}"
 
 
 def _prepend_thoughts(answer: Mapping[str, Any], text: str) -> str:

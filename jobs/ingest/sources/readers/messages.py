@@ -23,7 +23,12 @@ from nextscale.jobs.ingest.sources import ChatRecord, TextRecord, Turn
 from nextscale.jobs.ingest.sources.files import is_jsonl
 from nextscale.jobs.ingest.sources.listings.listing import Listing
 from nextscale.jobs.ingest.sources.mapped.cells import parse_nested
-from nextscale.jobs.ingest.sources.mapped.turns import find_objection, parse_message
+from nextscale.jobs.ingest.sources.mapped.turns import (
+    apply_row_mask,
+    drop_masked_end,
+    find_objection,
+    parse_message,
+)
 from nextscale.jobs.ingest.sources.readers.rendered_chats import split_rendered_chat
 from nextscale.jobs.ingest.sources.readers.texts import ESCAPES, checked, iter_rows, map_rows, may_have_rows
 from nextscale.jobs.ingest.sources.settings import MessagesSource
@@ -131,13 +136,16 @@ def _turns(fields: Mapping[str, Any], keys: Sequence[str]) -> tuple[Turn, ...]:
     messages = parse_nested(messages)
     if not isinstance(messages, list):
         raise ValueError(f"no list of messages in {keys[0]!r}")
+    messages = apply_row_mask(messages, fields)
     said = [turn for turn in map(_turn, messages) if turn.role != "system" or turn.text.strip()]
     prompts = [one for key in _SYSTEM_KEYS if isinstance(one := fields.get(key), str) and one.strip()]
     if prompts and said and said[0].role != "system":
         said.insert(0, Turn("system", prompts[0]))
     if blank := next((turn for turn in said if not turn.text.strip()), None):
         raise ValueError(f"a message of the {blank.role} is empty")
-    runs = (list(same) for _, same in groupby(said, attrgetter("role")))
+    runs = [list(same) for _, same in groupby(said, attrgetter("role"))]
+    if any(turn.is_masked != run[0].is_masked for run in runs for turn in run):
+        raise ValueError("only a part of an answer is masked")
     turns = tuple(replace(run[0], text="\n\n".join(turn.text for turn in run)) for run in runs)
     roles = [turn.role for turn in turns]
     if "assistant" not in roles:
@@ -148,7 +156,7 @@ def _turns(fields: Mapping[str, Any], keys: Sequence[str]) -> tuple[Turn, ...]:
         raise ValueError("the last question has no answer")
     if "user" not in roles[: roles.index("assistant")]:
         raise ValueError("the assistant speaks before the user")
-    return turns
+    return tuple(drop_masked_end(turns))
 
 
 def _require_only_text(fields: Mapping[str, Any], turns: Sequence[Turn]) -> None:

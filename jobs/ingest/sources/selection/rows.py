@@ -65,11 +65,11 @@ def _find_for_file[V](location: str, values: Mapping[str, V], default: V) -> V:
 def reject_left_out[R: AnyRecord | Link](record: R) -> R:
     """Give a record the reason of its split, if that split is left out.
 
-    A test record keeps its images or its text, so that curation can look for copies in the training data.
+    A test record keeps its images, video or text, so that curation can look for copies in the training data.
     """
     if record.split not in (TEST, OTHER) or record.reason:
         return record
-    is_compared = record.split == TEST and not hasattr(record, "url")
+    is_compared = record.split == TEST and not getattr(record, "url", None)
     changes = {"reason": REASONS[record.split], "detail": _UNUSED_SPLIT}
     return cast(R, record.with_fields(**changes, **({} if is_compared else _empty_content(record))))
 

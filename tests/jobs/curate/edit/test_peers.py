@@ -77,3 +77,9 @@ def test_peers_show_whether_an_instruction_means_only_other_tones():
 def test_peers_judge_an_instruction_without_keywords():
     changes = [fog] * 4 + [swap, lambda image: ImageChops.offset(image, 6, 0)]
     assert list_kept("Nebel, bitte.", changes) == [True] * 4 + [False] * 2
+
+
+def test_an_instruction_in_another_language_may_ask_for_a_slight_blur():
+    changes = [lambda image: image.filter(ImageFilter.GaussianBlur(0.8))]
+    assert list_kept("Zeichne das ganze Bild ein wenig weich.", changes) == [True]
+    assert list_kept("Do something with the image.", changes) == [False]

@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
+import pyarrow as pa
 import pytest
 import regex
 from datasketch import MinHash, MinHashLSH
@@ -25,7 +26,8 @@ from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.text import score
 from nextscale.jobs.curate.text.measures import measure_texts
 from nextscale.jobs.curate.text.minhash import compute_minhashes, find_near_duplicates
-from nextscale.jobs.curate.text.settings import TextScoreSettings
+from nextscale.jobs.curate.text.rules import RULES
+from nextscale.jobs.curate.text.settings import TextFilters, TextScoreSettings
 from nextscale.jobs.ingest.sources.settings import TextJsonlSource
 
 ALONE = r"[\p{Han}\p{Hiragana}\p{Bopomofo}\p{Yi}\p{Line_Break=Complex_Context}]"
@@ -103,7 +105,8 @@ def measure_plainly(text: str) -> dict[str, Any]:
 
 
 @pytest.mark.parametrize("pieces", [ASCII, ASCII + ACCENTS, ASCII + ACCENTS + SPACELESS])
-def test_measures_equal_the_reference(pieces: list[str]) -> None:
+def test_measures_equal_the_reference(pieces: list[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("nextscale.jobs.curate.text.measures.is_in_other_language", lambda *_: False)
     rng = random.Random(0)
     lengths = (*range(20), *rng.choices(range(200), k=80), 0, 3, 12_000)
     texts = ["".join(rng.choices(pieces, k=length)) for length in lengths]
@@ -112,6 +115,23 @@ def test_measures_equal_the_reference(pieces: list[str]) -> None:
         assert fold(text) == fold_plainly(text)
     assert measure_texts([text[:6000]])[0]["signature"] != measures["signature"]
     assert measure_texts([]) == []
+
+
+@pytest.mark.parametrize(
+    ("text", "is_judged"),
+    [
+        ("Der Reiher stand den ganzen Morgen im flachen Wasser und wartete auf einen Fisch.", False),
+        ("Haikara seisoi koko aamun matalassa vedessä odottamassa ohikulkevaa kalaparvea.", False),
+        ("Цапля всё утро стояла на мелководье и ждала, когда рыба подплывёт к её ногам.", False),
+        ("왜가리는 아침 내내 얕은 물 속 에 서 서 물고기 가 오기 를 기다렸다", False),
+        ("cheap shoes best watches discount bags luxury hotels online quality wholesale", True),
+        ("苍鹭 浅水 清晨 渔船 海湾 风暴 市场", True),
+    ],
+)
+def test_only_languages_with_a_list_are_judged_by_their_words(text: str, is_judged: bool) -> None:
+    measures = pa.Table.from_pylist(measure_texts([text, "the cat is in a box"]))
+    rules = (rule for rule in RULES if rule.measure in ("stop_words", "word_length"))
+    assert any(0 in rule.broken_by(measures, TextFilters()) for rule in rules) == is_judged
 
 
 def test_an_old_output_that_is_repeated_takes_no_rows_of_the_old_code(

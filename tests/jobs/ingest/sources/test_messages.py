@@ -13,14 +13,15 @@ from transformers import AutoTokenizer, PreTrainedTokenizerFast
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files.storage import file_info
-from nextscale.infra.outputs.document import Document, TextSegment
+from nextscale.infra.outputs.document import Document
 from nextscale.jobs.common.formats.schemas import from_row
 from nextscale.jobs.common.formats.sequences import as_dialogue
 from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.curate.catalogue import read_catalogue
+from nextscale.jobs.curate.text.behaviour import BEHAVIOUR
 from nextscale.jobs.ingest.sources import Turn
 from nextscale.jobs.ingest.sources.discover import list_shards
-from nextscale.jobs.ingest.sources.mapped.turns import validate_turns
+from nextscale.jobs.ingest.sources.mapped.turns import parse_dialogue, validate_turns
 from nextscale.jobs.ingest.sources.read import read_texts
 from nextscale.jobs.ingest.sources.settings import MessagesSource, Mix, TextJsonlSource
 from nextscale.jobs.ingest.sources.survey.contents import contents_of
@@ -90,10 +91,10 @@ def test_the_usual_forms_give_the_same_turns(row, tmp_path):
         (chat(USER, ("tool", "4"), ASSISTANT), "role 'tool'"),
         (chat(("user", [{"type": "image_url"}]), ASSISTANT), "content other than text"),
         ({"messages": [{"role": "assistant", "tool_calls": [{}]}]}, "calls a tool"),
-        ({"messages": [{"role": "assistant", "content": "5", "weight": 0}]}, "weight 0"),
-        (answered(loss=False), "loss False"),
-        (answered(train=False), "train False"),
-        (answered(masked=True), "masked True"),
+        (answered(weight=0.5), "weight 0.5"),
+        (answered(train_detail=[{"train": False}]), "train_detail"),
+        (answered(loss=False), "every answer is masked"),
+        (chat(*TURNS, loss_mask=[0, 1, 1]), "loss_mask has no 0 or 1"),
         (answered(reasoning=[1]), "not a text"),
         (chat(USER, ASSISTANT, tools='[{"name": "add"}]'), "offers tools"),
         (chat(USER, ("assistant", "<bbox>"), objects={"bbox": [[1, 2, 3, 4]]}), "'objects'"),
@@ -104,6 +105,49 @@ def test_what_cannot_be_learnt_as_meant_is_rejected(row, why, tmp_path):
     assert (bad.reason, bad.text) == ("no_dialogue", None)
     assert why in bad.detail
     assert turns_of(good) == [("user", "2 + 2?\n\n2 + 2?"), ASSISTANT]
+
+
+def with_first_answer(**keys):
+    return {"messages": [*answered(**keys)["messages"], *chat(*TURNS[3:])["messages"]]}
+
+
+@pytest.mark.parametrize(
+    "row",
+    [
+        *(with_first_answer(**{key: 0}) for key in ("weight", "loss_scale", "step_loss_mask")),
+        *(with_first_answer(**{key: False}) for key in ("loss", "train", "training")),
+        with_first_answer(masked=True),
+        chat(*TURNS, loss_mask=[0, 0, 0, 0, 1]),
+        chat(*TURNS, USER, ASSISTANT, loss_mask=[False, True, False]),
+    ],
+)
+def test_a_masked_answer_stays_in_its_dialogue(row, tmp_path):
+    (record,) = read(write(tmp_path, row))
+    visual, _ = parse_dialogue(row["messages"], 0, cells=row)
+    assert record.turns == visual
+    assert turns_of(record) == TURNS
+    assert [turn.is_masked for turn in visual] == [False, False, True, False, False]
+
+
+@pytest.mark.parametrize("start", [0, 1])
+def test_a_masked_answer_has_the_tokens_of_an_answer_and_no_loss(start):
+    text, turns = load_text("builtin"), [Turn(*one, is_masked=one == ASSISTANT) for one in TURNS[start:]]
+    for masked, learnt in zip(tokens_of(turns, text), tokens_of(TURNS[start:], text), strict=True):
+        assert ids_of(masked) == ids_of(learnt)
+        assert (
+            ids_of(masked, only_learnt=True) == text.encode("Yes, it is.") != ids_of(learnt, only_learnt=True)
+        )
+    document = Document(sample_id=1, family="text", segments=tuple(turn.to_segment() for turn in turns))
+    assert BEHAVIOUR.build_export_row(document, [])["loss_mask"] == [0, 1]
+
+
+@pytest.mark.parametrize(
+    ("answer", "is_reasoning"),
+    [("Add.\n</think>\n\n4", True), ("Add. </think> 4", True), ("End it with `a</think>`.", False)],
+)
+def test_reasoning_gets_its_missing_opening_tag(answer, is_reasoning, tmp_path):
+    (record,) = read(write(tmp_path, chat(USER, ("assistant", answer))))
+    assert record.turns[1].text == "<think>\n" * is_reasoning + answer
 
 
 @pytest.mark.parametrize(
@@ -208,7 +252,7 @@ def test_reasoning_is_learnt_in_one_block_of_the_models_own_tokens(tmp_path):
 
 def tokens_of(turns, text):
     """As extraction stores a dialogue, and as a stage with `dialogue` packs it."""
-    segments = [TextSegment(text=said, loss=role == "assistant") for role, said in turns]
+    segments = [(one if isinstance(one, Turn) else Turn(*one)).to_segment() for one in turns]
     (row,) = (
         Encoder(text, "native").encode([(Document(sample_id=1, family="text", segments=segments), {})]).rows
     )

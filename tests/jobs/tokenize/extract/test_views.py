@@ -15,7 +15,7 @@ from nextscale.jobs.common.media.tensors import to_tensor
 from nextscale.jobs.tokenize.extract.codes import PictureEncoder
 from nextscale.jobs.tokenize.extract.encode import Encoder
 from nextscale.jobs.tokenize.extract.settings import Views
-from nextscale.jobs.tokenize.extract.views import canvas, first_view
+from nextscale.jobs.tokenize.extract.views import canvas, first_view, names_a_side
 from nextscale.jobs.tokenize.tokenizer.latents import cache_latents
 from nextscale.model.scales import square
 from nextscale.model.text import load_text_tokenizer
@@ -75,10 +75,29 @@ def test_the_first_view_is_shown_as_the_cells_that_it_has():
     ]
 
 
-@pytest.mark.parametrize("caption", ["a cup left of a jug", "Rightmost, a cup"])
+@pytest.mark.parametrize("caption", ["a cup left of a jug", "Rightmost, a cup", "左边有一个红球"])
 def test_an_image_whose_text_names_a_side_is_never_mirrored(tokenizer, caption):
     found = codes_of(encoded(tokenizer, document("t2i", caption, picture(3))))
     assert sorted(found) == sorted(2 * crops_of(tokenizer, SCENE))
+
+
+def test_a_side_is_recognised_or_suspected_in_any_language():
+    def names(caption):
+        return names_a_side(document("t2i", caption, picture(3))[0])
+
+    sided = [
+        *("links liegt ein Ball", "un ballon à gauche", "la taza de la derecha", "kubek po lewej stronie"),
+        *(
+            "мяч слева",
+            "왼쪽에 공",
+            "كرة على اليسار",
+            "μπάλα αριστερά",
+            "mpira mwekundu uko upande wa kushoto",
+        ),
+        "egy piros labda a kép bal oldalán",
+    ]
+    plain = ["a red ball", "tulips", "ein roter Ball im Gras", "un ballon rouge", "一个红球", "ラーメン", ""]
+    assert [one for one in (*sided, *plain) if names(one)] == sided
 
 
 def test_documents_with_several_images_stay_whole(tokenizer):
