@@ -27,7 +27,12 @@ def main() -> None:
     options = parser.parse_args()
     if options.home.exists():
         parser.error(f"{options.home} exists, and its outputs would be reused")
-    command = [Path(sys.executable).with_name("nextscale"), "run", options.data, "--home", options.home]
+    command = [
+        str(Path(sys.executable).with_name("nextscale")),
+        "run",
+        options.data,
+        f"--home={options.home}",
+    ]
     start = time.monotonic()
     summary = json.loads(subprocess.run([*command, "--json"], stdout=subprocess.PIPE, check=True).stdout)
     figures = {"seconds": round(time.monotonic() - start), "gpus": [one.model_dump() for one in local_gpus()]}

@@ -56,7 +56,8 @@ def holds_boxes(text: str) -> bool:
 
 def join_captions(files: Iterable[bytes]) -> bytes:
     """Join the first caption files of a folder or a tar that are not Unicode, to show their code page."""
-    return b"\n".join(islice(filter(is_legacy, islice(files, _SEARCHED_FILES)), _JOINED_FILES))
+    legacy = (one for one in islice(files, _SEARCHED_FILES) if is_legacy(one))
+    return b"\n".join(islice(legacy, _JOINED_FILES))
 
 
 def decode_caption(data: bytes, neighbours: Callable[[], bytes] = bytes) -> tuple[str | None, str | None]:
