@@ -16,9 +16,11 @@ from nextscale.assets.home.history.layers import freeze_recipe
 from nextscale.assets.home.history.moved_paths import follow_move
 from nextscale.assets.home.history.recipes import (
     CURRENT,
+    HISTORY,
     LOCATION,
     dump_recipe,
     parse_stored,
+    recipe_bytes,
     recipe_id,
     replace_current,
 )
@@ -159,7 +161,20 @@ def _replace_in_recipes(home: str, unsafe: UnsafeDefault, old: Any) -> tuple[Rec
         )
         replace_current(home, after)
         storage.publish_bytes(storage.join(home, LOCATION), home.encode())
+    if after != before and not any(_pair_settings(home, before, after)):
+        _replace_in_history(home, unsafe, old)
     return None if after == before else (before, after)
+
+
+def _replace_in_history(home: str, unsafe: UnsafeDefault, old: Any) -> None:
+    """Replace a default that enters no fingerprint in the archived recipes, which keep their ids.
+
+    Otherwise a queued training, or the adoption of an earlier model, would bring the old default back.
+    """
+    for file in storage.list_files(storage.join(home, HISTORY)):
+        recipe = parse_stored(storage.read_bytes(file.uri)) if file.uri.endswith(".yaml") else None
+        if recipe and (replaced := _replace_default(recipe, unsafe, old, {})) != recipe:
+            storage.publish_bytes(file.uri, recipe_bytes(replaced))
 
 
 def _parse_file(file: layers.RecipeFile) -> Values:

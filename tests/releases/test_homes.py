@@ -263,8 +263,8 @@ def test_a_home_keeps_its_passes_its_table_its_labels_and_its_queue(open_project
 def test_a_home_of_unified_keeps_its_splits_its_corrections_and_its_layers(open_project, release):
     old, home = open_project(release), "--home=unified-home"
     states = {one["asset"]: one["state"] for one in old.json("status", home)["assets"]}
-    videos = ("video/scored", "video/tracked") if release == "0.5.0" else ()
-    outdated = ("t2i/scored", "subject/scored", "edit/scored", "edit/judged", *videos)
+    videos = ("video/scored", "video/tracked") if release == "0.5.0" else ("video/scored",)
+    outdated = ("t2i/scored", "subject/scored", "edit/scored", "edit/size_matched", "edit/judged", *videos)
     assert list_outdated_curation(states) == {*outdated, "t2i/deduplicated", "t2i/captioned"}
     assert "validation (2 files) is held out, test (2 files) is left out" in old("status", home)
     for command in (json.loads(Path(UNIFIED_COMMAND).read_text()), [home]):
@@ -770,8 +770,7 @@ def test_a_read_only_home_opens(open_project, caplog, tmp_path_factory, release)
         os.chmod(folder, 0o777)
         with read_only(old.home):
             assert old.status() == outputs
-            needs_migration = not (old.home / "home.json").exists()
-            assert ("in memory, because it is read-only" in caplog.text) == needs_migration
+            assert "in memory, because it is read-only" in caplog.text
             assert "training/pretrain" in old("trace", "04.png")
             assert find_model(model).trained.transformer == outputs[LAST[0]]["folder"]
             with pytest.raises(UserError, match="the home is read-only"):
