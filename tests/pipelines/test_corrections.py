@@ -418,7 +418,7 @@ def test_corrections_without_an_effect_are_pointed_out(project, tmp_path, capsys
         project.export_dataset(tmp_path / "out")
     assert not list(tmp_path.glob("out/*"))
     with visit(project.home) as visitor:
-        assert "before you export" in visitor.read("/dataset/t2i")
+        assert "Apply the corrections" in visitor.read("/dataset/t2i")
         assert 'id="unmatched"' not in visitor.read("/corrections")
         add_actions(project.home, "t2i", [("reject", {"0" * 16: Target(name="edited.png")})])
         assert "1, such as edited.png" in visitor.read("/corrections")
