@@ -173,7 +173,7 @@ def test_a_rejected_picture_is_found_and_kept_by_moving_a_slider(
              +row.cells[2].innerText]);
     """)
     click(browser, "Save and rerun curation")
-    sees(browser, ["nextscale run --select"])
+    sees(browser, ["--select=t2i/*"])
     wait_on_page(browser, lambda: "is running." not in text_of(browser), "the curation to end")
     assert "has finished." in text_of(browser)
     browser.get(record)
