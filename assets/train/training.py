@@ -65,6 +65,9 @@ def assets(recipe: Recipe, stage: str) -> list[JobAsset]:
     # A resumed checkpoint has the previous stage behind it, so changed data must not train that stage again.
     before = [] if recipe.stages[stage].resume_from else find_previous_stage(recipe, stage)
     is_new = not (before or recipe.stages[stage].start_from or find_shipped(recipe.model.pretrained or ""))
+    corrections = {"4": _WIDTH_CORRECTION} if is_new else {}
+    if recipe.stages[stage].dialogue and recipe.get_distillation(stage):
+        corrections["5"] = "the rows of the chat markers are distilled, like the rest of the model"
     return [
         JobAsset(
             key=f"training/{stage}",
@@ -90,8 +93,8 @@ def assets(recipe: Recipe, stage: str) -> list[JobAsset]:
             thresholds={"stage": HOW_IT_RUNS | IN_PACKS, "needed": True},
             at_launch=("stage", HOW_IT_RUNS - {"cpu_precision", "gpu_precision"}),
             resources=Resources(gpus=GPUS[recipe.device]),
-            version="4" if is_new else "3",
-            corrections={"4": _WIDTH_CORRECTION} if is_new else {},
+            version=max(corrections, default="3"),
+            corrections=corrections,
         )
     ]
 

@@ -5,7 +5,7 @@ a text that is read again is learnt by heart. Both raise the loss on other prose
 
 With a head W, the gradient of the cross-entropy for a hidden state is `q W - W[target]`, where q is the
 model's distribution. For the language model's distribution p as the target, it is `q W - p W`. The teacher
-computes the difference, `W[target] - p W`, with its own head, and `pack_loss` adds it to the gradient. That
+computes the difference, `W[target] - p W`, with its own head, and the loss adds it to the gradient. That
 is exact while the text head is frozen.
 
 The rows of the chat markers may learn, so they are left out of W. Their part of the difference is added to

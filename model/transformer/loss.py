@@ -12,7 +12,7 @@ The loss is returned as a sum and a sum of weights, so that ranks with different
 global sum.
 
 Shapes: P supervised positions, p positions of one chunk, E hidden width, V rows of all heads together, v
-rows of a part of a head, L layers, X experts.
+rows of a part of a head, L layers, X experts, O distillation offsets.
 """
 
 from __future__ import annotations
@@ -93,6 +93,7 @@ def weighted_loss(
     weights_P: Tensor,
     heads: Sequence[OutputHead],
     rows: slice = slice(None),
+    offsets_PO: Tensor | None = None,
 ) -> LossReport:
     """Compute the weighted cross-entropy of the supervised positions, in chunks to limit memory use.
 
@@ -103,6 +104,8 @@ def weighted_loss(
         heads: the output heads, which share one softmax.
         rows: the rows of the last head that take part in the softmax and in the numbering of targets. A
             head with separately trained rows cannot be limited in this way.
+        offsets_PO: the terms to add to the gradients of the hidden states, and then to those of the logits of
+            the first head's trained rows, before the weights. They do not change the value of the loss.
     """
     learning = torch.is_grad_enabled()
 
@@ -110,7 +113,14 @@ def weighted_loss(
         *others_VE, last_VE = heads_VE
         used_VE = [*others_VE, last_VE if rows == slice(None) else last_VE[rows]]
         with suspend_autocast(hidden_PE):
-            return _WeightedCrossEntropy.apply(hidden_PE, targets_P, weights_P, learning, *used_VE)
+            total, losses_P = _WeightedCrossEntropy.apply(hidden_PE, targets_P, weights_P, learning, *used_VE)
+        if offsets_PO is None:
+            return total, losses_P
+        # Sharded rows exist only here, within the call of their head.
+        logits = [(hidden_PE @ row_E)[:, None] for _, row_E in heads[0].iter_rows()]
+        features_PO = torch.cat([hidden_PE, *logits], 1) if logits else hidden_PE
+        pull = (features_PO * offsets_PO * weights_P[:, None]).sum()
+        return total + (pull - pull.detach()), losses_P
 
     loss_sum, losses_P = _call_with_gathered_weights(heads, hidden_PE, loss)
     return LossReport(loss_sum, weights_P.sum(), losses_P)

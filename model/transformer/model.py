@@ -97,11 +97,6 @@ class NextScaleTransformer(nn.Module):
         with in_loss():
             hidden_PE = self._hidden_as_in_generation(batch, batch.supervised.places_P, routings.append)
         report = self._cross_entropy(hidden_PE, batch)
-        if batch.offsets_PO is not None:
-            logits = [(hidden_PE @ row_E)[:, None] for _, row_E in self.lm_head.iter_rows()]
-            features_PO = torch.cat([hidden_PE, *logits], 1) if logits else hidden_PE
-            pull = (features_PO * batch.offsets_PO * batch.weights_T[batch.supervised.places_P, None]).sum()
-            report = replace(report, loss_sum=report.loss_sum + (pull - pull.detach()))
         if not routings:
             return report
         loss_sum, loads, routing_LTKA = report.loss_sum, [], torch.stack(routings)
@@ -120,12 +115,15 @@ class NextScaleTransformer(nn.Module):
         """
         supervised_P, text_rows, code_rows = batch.supervised
         targets_P, weights_P = batch.targets_T[supervised_P], batch.weights_T[supervised_P]
+        offsets_PO = batch.offsets_PO
         if not self.config.separate_heads:
-            return weighted_loss(hidden_PE, targets_P, weights_P, (self.lm_head, self.visual_head))
+            both = self.lm_head, self.visual_head
+            return weighted_loss(hidden_PE, targets_P, weights_P, both, offsets_PO=offsets_PO)
 
         def loss(chosen: Tensor, labels_P: Tensor, rows: slice, *heads: OutputHead) -> LossReport:
+            own = offsets_PO[chosen] if offsets_PO is not None and heads[0] is self.lm_head else None
             return weighted_loss(
-                hidden_PE.index_select(0, chosen), labels_P[chosen], weights_P[chosen], heads, rows
+                hidden_PE.index_select(0, chosen), labels_P[chosen], weights_P[chosen], heads, rows, own
             )
 
         texts, size = self.config.text_vocabulary, self.config.codebook_size

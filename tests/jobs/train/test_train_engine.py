@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from dataclasses import replace
 from itertools import permutations
 from pathlib import Path
 
@@ -14,9 +15,9 @@ from tests.jobs.train.conftest import run_two
 from torch import Tensor
 
 from nextscale.jobs.common.training.optimizers.engine import Engine, original_linear, start_engine
-from nextscale.jobs.common.training.process_group import World, alone
+from nextscale.jobs.common.training.process_group import ALONE, World, alone
 from nextscale.model.transformer.model import NextScaleTransformer
-from nextscale.model.transformer.sequence.layout import PackedBatch, pack
+from nextscale.model.transformer.sequence.layout import PackedBatch, TextPart, pack
 
 ZERO_STAGES = (None, 1, 2, 3)
 SHARDED = (1, 2, 3)
@@ -379,3 +380,20 @@ def test_compiled_layers_learn_the_same_with_every_zero_stage(tmp_path: Path) ->
             assert compiled == pytest.approx(plain, rel=1e-4)
             assert graphs == 4
         assert [given_back for *_, given_back in found] == [0, 0, 6, 6]  # of two feed-forward layers
+
+
+@pytest.mark.integration
+def test_zero_3_distils_the_rows_that_it_shards() -> None:
+    norms = []
+    for zero_stage in (None, 3):
+        model = make_model().train()
+        model.model.embed_tokens.requires_grad_(False)
+        model.lm_head.requires_grad_(False)
+        model.train_rows([0, 3])
+        plain = pack([[TextPart([1, 3, 5, 0, 3])]], model.config)
+        shape = len(plain.supervised.places_P), model.config.hidden + 2
+        distilled = replace(plain, offsets_PO=torch.randn(shape, generator=torch.Generator().manual_seed(0)))
+        with original_linear():
+            engine = start_engine(model, ALONE, zero_stage, 0.1, 1, embedding_rate=0)
+            norms.append([engine.update([one], 1.0, 1e-2)[1] for one in (distilled, plain, distilled)])
+    assert norms[1] == pytest.approx(norms[0], rel=1e-3)
