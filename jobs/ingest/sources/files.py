@@ -52,6 +52,12 @@ _CODECS = {
 
 _HEAD_BYTES = 10
 
+_BUFFER_BYTES = 1 << 13
+"""The size of a read of decompressed content, which is that of a text wrapper's reads.
+
+A read that meets damage returns nothing. With a larger buffer, a shard could lose rows that were listed.
+"""
+
 _JSONL = re.compile(r".*\.(jsonl|ndjson)(\.(gz|zst|zstd|bz2|xz))?", re.IGNORECASE | re.DOTALL)
 
 
@@ -87,7 +93,7 @@ def unpacked(stream: IO[bytes]) -> IO[bytes]:
         return stream
     if codec == "xz":
         return cast(IO[bytes], lzma.LZMAFile(stream))
-    return cast(IO[bytes], io.BufferedReader(pa.CompressedInputStream(stream, codec)))
+    return cast(IO[bytes], io.BufferedReader(pa.CompressedInputStream(stream, codec), _BUFFER_BYTES))
 
 
 def is_jsonl(uri: str) -> bool:
