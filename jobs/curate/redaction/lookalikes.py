@@ -68,7 +68,8 @@ def is_address(before: str, match: str, domain: str, after: str) -> bool:
     """
     if url := _IN_URL.search(before):
         # The login of a URL stays if it is public or a placeholder.
-        return remove_url_secrets(url[0] + match) != url[0] + match
+        login: str = url[0] + match
+        return remove_url_secrets(login) != login
     if _SYNTAX.match(match + after) or _LOGIN_COMMAND.search(before) or _MESSAGE_ID.search(before):
         return False
     if _RESERVED.fullmatch(domain):
