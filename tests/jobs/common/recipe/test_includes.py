@@ -76,7 +76,7 @@ def test_a_setting_cannot_include(tmp_path):
 def test_an_upgrade_of_the_included_recipe_changes_only_new_homes(tmp_path, monkeypatch):
     path = write(tmp_path, OWN + "stages: {pretrain: {mixture: {understanding: 0}}}")
     first = begin(str(tmp_path / "home"), path).recipe
-    assert json.loads((tmp_path / "home/recipes/layers.json").read_text())["format"] == 3
+    assert json.loads((tmp_path / "home/recipes/layers.json").read_text())["format"] == 4
     upgraded = shutil.copytree(includes.SHIPPED, tmp_path / "recipes") / "unified-scratch.yaml"
     upgraded.write_text(upgraded.read_text().replace("min_side: 64", "min_side: 70"))
     monkeypatch.setattr(includes, "SHIPPED", upgraded.parent)
