@@ -54,7 +54,7 @@ class Inference(Section):
     gpus_per_worker: float = Field(default=1.0, gt=0, le=1)
     """The number of GPUs per worker when the device is `cuda`. With a value below 1, workers share a GPU.
 
-    With `auto`, up to four workers share a large GPU of this machine.
+    With `auto`, up to four workers share a large GPU of this machine if `workers` exceeds its GPUs.
     """
 
     @property

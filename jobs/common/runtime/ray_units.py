@@ -82,13 +82,16 @@ def run_on_ray(
 def _choose_gpu_fraction(resources: Resources, worker_bytes: int) -> float:
     """Return the GPUs of each worker of a stage that takes a GPU if there is one.
 
-    Workers share a GPU only on this process's own Ray, because Ray does not know the memory of other cards.
+    Workers share a GPU if the recipe asks for more workers than there are GPUs. That needs this process's own
+    Ray, because Ray does not know the memory of other cards.
     """
     found = ray.cluster_resources()
-    if (gpus := found.get("GPU", 0)) < 1 or resources.workers or not (worker_bytes and own_ray()):
+    gpus, workers = found.get("GPU", 0), resources.workers or 0
+    if not (1 <= gpus < workers and worker_bytes and own_ray()):
         return float(min(1.0, gpus))
     card_bytes = min((gpu.gib for gpu in local_gpus()), default=0) * 2**30
-    return 1 / count_workers_per_gpu(card_bytes, found["CPU"] / gpus, found["memory"] / gpus, worker_bytes)
+    fitting = count_workers_per_gpu(card_bytes, found["CPU"] / gpus, found["memory"] / gpus, worker_bytes)
+    return 1 / min(fitting, 1 << math.ceil(math.log2(workers / gpus)))
 
 
 def _describe_demand(resources: Resources, is_class: bool, worker_bytes: int) -> Demand:

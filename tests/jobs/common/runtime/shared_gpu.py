@@ -25,9 +25,9 @@ class Reporting:
 
 def main(folder):
     stages = {
-        "small model": (Resources(gpus=None), 2**30),
-        "large model": (Resources(gpus=None), 2**36),
-        "one worker": (Resources(gpus=None, workers=1), 2**30),
+        "small model": (Resources(gpus=None, workers=3), 2**30),
+        "large model": (Resources(gpus=None, workers=3), 2**36),
+        "default": (Resources(gpus=None), 2**30),
     }
     found = {}
     ray_units.ensure_ray()

@@ -67,9 +67,9 @@ def test_the_actor_of_a_vlm_reward_reserves_the_spare_gpu(found):
     assert found["GPUs of actors"] == 2
 
 
-def test_small_models_share_a_large_gpu_unless_the_workers_are_set(forked_python, tmp_path):
+def test_small_models_share_a_large_gpu_if_more_workers_are_set(forked_python, tmp_path):
     fractions = run_on_own_ray(forked_python, shared_gpu, shared_gpu.RESOURCES, tmp_path)
-    assert fractions == {"small model": 0.25, "large model": 1, "one worker": 1}
+    assert fractions == {"small model": 0.25, "large model": 1, "default": 1}
 
 
 def test_a_worker_outside_ray_sees_no_gpu(monkeypatch):
