@@ -20,7 +20,11 @@ _AT_ENDS = re.compile(
 )
 """The pattern of the markers that could also be words of a sentence, as in "the <video> element"."""
 _FORMULA_ERROR = re.compile(r"\s*#(?:N/A|NAME\?|(?:REF|VALUE|DIV/0|NUM|NULL|SPILL|CALC)!)\s*")
-_CAPTION_KEY = re.compile(r"(?i)caption|text|prompt|descri|short|long|medium|brief|detail|dense")
+_CAPTION_KEY = re.compile(
+    r"(?i).*caption.*|<\w+>|text|prompt|description|short|medium|long|brief|detailed|dense"
+)
+"""The pattern of a key that holds a whole caption. Florence-2 uses the name of its task, such as `<OD>`."""
+_NAME_KEY = re.compile(r"(?i)(?:\w+_)?(?:id|name|path|url)")
 
 
 def remove_marks(caption: str | None) -> str | None:
@@ -42,7 +46,9 @@ def _unwrap(caption: str) -> str:
     Any other object stays as it is, because some models are trained on structured prompts.
     """
     found = parse_nested(caption)
-    if not isinstance(found, dict) or any(isinstance(one, dict | list) for one in found.values()):
+    if not isinstance(found, dict):
         return caption
-    named = (one for key, one in found.items() if len(found) == 1 or _CAPTION_KEY.search(str(key)))
-    return next((one for one in named if is_text(one) and one.strip()), caption)
+    values = {str(key): one for key, one in found.items() if not _NAME_KEY.fullmatch(str(key))}
+    if not all(_CAPTION_KEY.fullmatch(key) and is_text(one) for key, one in values.items()):
+        return caption
+    return next((str(one) for one in values.values() if one.strip()), caption)
