@@ -53,7 +53,7 @@ _CODECS = {
 _HEAD_BYTES = 10
 
 _BUFFER_BYTES = 1 << 13
-"""The size of a read of decompressed content, which is that of a text wrapper's reads.
+"""The buffer size for decompressed content. It equals the size in which `io.TextIOWrapper` reads.
 
 A read that meets damage returns nothing. With a larger buffer, a shard could lose rows that were listed.
 """
