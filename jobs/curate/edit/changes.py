@@ -115,12 +115,14 @@ def explain_excess_change(row: Row, max_changed: float) -> str | None:
     is_refuted = row.get("peers") and not _is_unrelated(row)
     if TASKS.get(task) == "local" and changed > max_changed and not is_refuted:
         return f"{changed:.0%} of the pixels have changed, and {task} is a local edit"
-    if not is_aligned or max_changed == 1 or mentions_framing(row["instruction"]):
+    if not is_aligned or max_changed == 1:
         return None
     if task not in (*_COLOUR_TASKS, *_OBJECT_TASKS, *_MOVING_TASKS):
         peers_keep_edges = (_get_peer_median(row, "edge_agreement") or 0) > 2 * MIN_EDGE_AGREEMENT
         is_odd = task not in TASKS and peers_keep_edges and _is_unrelated(row)
         return "the result is another image, unlike in other edits with its instruction" if is_odd else None
+    if mentions_framing(row["instruction"]):
+        return None
     # Replacing the only object on a plain background also leaves no edge in common.
     keeps_edges = task in _COLOUR_TASKS or row["changed"] > _MOSTLY_CHANGED
     if keeps_edges and _is_unrelated(row):

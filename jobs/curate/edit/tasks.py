@@ -83,13 +83,15 @@ def mentions_framing(instruction: str) -> bool:
 
 
 def _may_mention(words: re.Pattern[str], instruction: str) -> bool:
-    """Return whether an instruction has some English words, or is in a language that hides them from us."""
-    return bool(words.search(normalise(instruction))) or _is_foreign(instruction)
+    """Return whether an instruction has some English words, or may say the same in another language."""
+    return bool(words.search(normalise(instruction))) or not _is_english(instruction)
 
 
 @lru_cache(maxsize=4096)
-def _is_foreign(instruction: str) -> bool:
-    return is_in_other_language(instruction, ["en"])
+def _is_english(instruction: str) -> bool:
+    """Return whether an instruction is known to be English. Two or three words rarely identify a language."""
+    has_word = _ENGLISH_WORDS.search(normalise(instruction)) is not None
+    return has_word and not is_in_other_language(instruction, ["en"])
 
 
 def _compile_words(*choices: str) -> re.Pattern[str]:
@@ -116,6 +118,13 @@ def _angle_rule(task: EditTask, *choices: str) -> Rule:
     return task, re.compile(rf"(?!{placed})^.*\b(?:{'|'.join(choices)})(?!\w)", re.IGNORECASE)
 
 
+_ENGLISH_WORDS = _compile_words(
+    "the|it|its|him|his|she|them|their|this|that|these|there|what|and|with|without|from|into|should|please",
+    "add|remove|replace|make|turn|give|put|insert|include|delete|erase|swap|move|paint|draw|write|have|get",
+    "recolou?r|resize|enlarge|shrink|rotate|crop|brighten|darken|sharpen|blur|background|zoom (?:in|out)",
+    r"change(?! (?:l[ae]s?|l'\w+|de|du)\b)|place (?:an?|some|two)",
+)
+"""The pattern of words that are common in English instructions, and are no words in other languages."""
 _TONE_WORDS = _compile_words(
     _TONES,
     r"colou?r\w*|light(?:ing)?|bright\w*|dark\w*|glow|haz[ey]|fog|mist|fad(?:e|ed)|matte|filter|effect",

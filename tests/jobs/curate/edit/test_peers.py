@@ -10,7 +10,7 @@ from nextscale.jobs.curate.edit.changes import explain_excess_change, explain_mi
 from nextscale.jobs.curate.edit.peers import add_peer_columns
 from nextscale.jobs.curate.edit.score import COMPARISON_FIELDS, SCORES_SCHEMA, score_row
 from nextscale.jobs.curate.edit.settings import EditLimits
-from nextscale.jobs.curate.edit.tasks import task_by_words
+from nextscale.jobs.curate.edit.tasks import mentions_detail, task_by_words
 from nextscale.jobs.ingest.sources import EditRecord
 from nextscale.jobs.ingest.sources.shards import Shard
 
@@ -83,3 +83,9 @@ def test_an_instruction_in_another_language_may_ask_for_a_slight_blur():
     changes = [lambda image: image.filter(ImageFilter.GaussianBlur(0.8))]
     assert list_kept("Zeichne das ganze Bild ein wenig weich.", changes) == [True]
     assert list_kept("Do something with the image.", changes) == [False]
+
+
+def test_a_short_instruction_counts_as_english_only_if_it_has_an_english_word():
+    others = "Schärfen|Text schärfen|Plus net|Más nítido|Sfoca|Размыть|模糊|Style flou|Change le flou"
+    assert [one for one in others.split("|") if not mentions_detail(one)] == []
+    assert not any(map(mentions_detail, ["Add a car", "Delete logo", "Make it red", "Change sofa to bed"]))
