@@ -1,7 +1,8 @@
 """Read and write the entries of all caches, in a home or in the user's cache folder.
 
 An entry is a file that starts with the hex SHA-256 of its content. A truncated or altered entry counts as
-missing, so its result is computed again.
+missing, so its result is computed again. For a file that other programs must read as it is, such as a video,
+`checksums.py` keeps the checksum in an entry beside the file.
 """
 
 from __future__ import annotations
@@ -23,6 +24,12 @@ def add_checksum(content: bytes) -> bytes:
     return hashlib.sha256(content).hexdigest().encode() + content
 
 
+def remove_checksum(data: bytes) -> bytes | None:
+    """Return the content of an entry's file, or None if the file is damaged."""
+    content = data[_CHECKSUM_BYTES:]
+    return content if hashlib.sha256(content).hexdigest().encode() == data[:_CHECKSUM_BYTES] else None
+
+
 def write_entry(uri: str, content: bytes) -> None:
     """Write an entry atomically."""
     storage.publish_bytes(uri, add_checksum(content))
@@ -36,10 +43,7 @@ def read_entry(uri: str, or_plain_json: bool = False) -> bytes | None:
             Homes have such entries for paid queries and for downloads, which must not be repeated.
     """
     data = storage.find_bytes(uri) or b""
-    if or_plain_json and data.startswith(b"{"):
-        return data
-    content = data[_CHECKSUM_BYTES:]
-    return content if hashlib.sha256(content).hexdigest().encode() == data[:_CHECKSUM_BYTES] else None
+    return data if or_plain_json and data.startswith(b"{") else remove_checksum(data)
 
 
 def find_cache_folder() -> Path:

@@ -6,7 +6,7 @@ from functools import lru_cache, partial
 from pathlib import Path
 
 from nextscale.infra.files import storage
-from nextscale.infra.files.caches import recall_text
+from nextscale.infra.files.caches import read_entry, recall_text, write_entry
 from nextscale.infra.outputs.manifest import digest
 
 LARGE = 16 << 20
@@ -17,6 +17,22 @@ def checksum(file: Path) -> str:
     """Return the hex SHA-256 of a local file, from a cache if its size and timestamps are unchanged."""
     stat = file.stat()
     return _cached_checksum(str(file.absolute()), stat.st_size, stat.st_mtime_ns, stat.st_ctime_ns)
+
+
+def record_checksum(file: Path) -> None:
+    """Store the checksum of a cached file in an entry beside it, for `is_intact`."""
+    write_entry(f"{file}.sha256", checksum(file).encode())
+
+
+def is_intact(file: Path) -> bool:
+    """Return whether a cached file exists and is as `record_checksum` saw it.
+
+    A file without a readable record is trusted, because its source may be gone.
+    """
+    if not file.exists():
+        return False
+    recorded = read_entry(f"{file}.sha256")
+    return recorded is None or recorded.decode() == checksum(file)
 
 
 @lru_cache(maxsize=1 << 12)

@@ -45,5 +45,7 @@ HINTS = {
     "video/selected smeared": "Set {curation.video.frame_filters.min_relative_sharpness=0}",
     "video/selected same_frames": "Set {curation.video.frame_filters.min_difference=0}",
     "video/selected aspect": "Raise {curation.video.frame_filters.max_aspect}",
+    "robots": "The site's robots.txt forbids these videos: get them in another way, and set their folder in "
+    "{source}",
     "unavailable": "The videos can no longer be fetched: download them, and set their folder in {source}",
 }

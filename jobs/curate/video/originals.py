@@ -17,7 +17,7 @@ from nextscale.infra.files.checksums import checksum
 from nextscale.jobs.curate.originals import Row, ShardRows, match
 from nextscale.jobs.curate.video.candidates import CANDIDATES
 from nextscale.jobs.curate.video.clips import Fetch, cropped, read_clips, resized
-from nextscale.jobs.ingest.fetch.videos import fetch_video
+from nextscale.jobs.ingest.fetch.videos import fetch_video, list_unchecked_prefixes
 from nextscale.jobs.ingest.sources import VideoRecord
 from nextscale.jobs.ingest.sources.listings.changed_files import is_missing_file
 from nextscale.jobs.ingest.sources.settings import Source
@@ -61,7 +61,7 @@ def read_again(
     def same_if_ours(row: Row, clip: VideoRecord) -> bool:
         return clip.url is not None or (not clip.reason and is_done(row, clip)) or same(row, clip)
 
-    clips = read_clips(source, part.shard, max_bytes, part.sources, fetching(max_bytes, downloads))
+    clips = read_clips(source, part.shard, max_bytes, part.sources, fetching(source, max_bytes, downloads))
     for row, clip in match(part, clips, same_if_ours, "video", skip_changed=skip_changed):
         if clip.reason == "not_fetched":
             raise UserError(
@@ -96,8 +96,7 @@ def content_of(clip: VideoRecord) -> tuple[int, str]:
     return file.bytes, file.version if storage.is_remote(clip.video) else checksum(Path(clip.video))
 
 
-def fetching(max_bytes: int, downloads: bool = True) -> Fetch:
+def fetching(source: Source, max_bytes: int, downloads: bool = True) -> Fetch:
     """Return a function that downloads videos into the user's cache, where later stages find them again."""
-    return partial(
-        fetch_video, folder=find_cache_folder() / "videos", max_bytes=max_bytes, downloads=downloads
-    )
+    folder, unchecked = find_cache_folder() / "videos", list_unchecked_prefixes(source)
+    return partial(fetch_video, folder=folder, max_bytes=max_bytes, downloads=downloads, unchecked=unchecked)

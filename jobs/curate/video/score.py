@@ -99,7 +99,7 @@ def run(spec: JobSpec[VideoScoreSettings], report: Reporter) -> Manifest:
 def measures(settings: VideoScoreSettings) -> Measures[VideoRecord]:
     """Bundle the functions with which a stage reads videos, splits them into clips and measures the clips."""
     read = partial(read_videos, settings.source, max_bytes=settings.max_bytes)
-    fetch = fetching(settings.max_bytes)
+    fetch = fetching(settings.source, settings.max_bytes)
     clips = partial(clips_of, limits=settings.source_scores, fetch=fetch, crop_bars=settings.crop_bars)
     schema = CROPPED_SCHEMA if settings.crop_bars else SCHEMA
     return Measures(VideoRecord, read, score_row, schema, HIDDEN, clips, OPTIONAL)

@@ -1,4 +1,4 @@
-"""Download, cache and apply each site's robots.txt before any of its images is requested.
+"""Download, cache and apply each site's robots.txt before any of its images or videos is requested.
 
 Section numbers in this file refer to RFC 9309.
 """
@@ -147,9 +147,14 @@ async def read_rules(response: aiohttp.ClientResponse) -> str:
     data = bytearray()
     while len(data) <= MAX_BYTES and (chunk := await response.content.read(MAX_BYTES + 1 - len(data))):
         data += chunk
+    return decode_rules(bytes(data))
+
+
+def decode_rules(data: bytes) -> str:
+    """Return the text of a robots.txt, given at most `MAX_BYTES` + 1 of its bytes."""
     # The cut-off line is dropped, because half a rule would match more than the whole.
     if len(data) > MAX_BYTES:
-        del data[max(data.rfind(b"\n"), data.rfind(b"\r"), 0) :]
+        data = data[: max(data.rfind(b"\n"), data.rfind(b"\r"), 0)]
     # The byte order mark is removed. The parser would take it for part of the first line, and lose the first
     # group.
     return data.decode("utf-16" if data.startswith((b"\xff\xfe", b"\xfe\xff")) else "utf-8-sig", "replace")

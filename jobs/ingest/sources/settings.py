@@ -561,6 +561,8 @@ class VideoListSource(Listed):
 
     address: str = Field(default="", pattern=r"^(https?://.*\{id\}.*)?$")
     """The URL template for downloading missing videos, such as `https://www.youtube.com/watch?v={id}`."""
+    respect_robots: bool = True
+    """Skip the videos whose URL their site's robots.txt (RFC 9309) disallows for `nextscale`."""
     shard_records: int = Field(default=64, ge=1)
     """The number of rows per shard."""
 

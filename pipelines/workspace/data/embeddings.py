@@ -1,7 +1,8 @@
 """Find the stored embeddings of a family's images, compute them if there are none, and rank images by them.
 
 Embeddings that are computed only for searching are kept in `<home>/cache/search-1/`. They are no asset, so
-they change no recipe and no other output.
+they change no recipe and no other output. Embeddings that differ from their manifest's checksums count as
+missing, so the next search computes them again.
 
 Shapes: N images, D width of an embedding.
 """
@@ -9,8 +10,10 @@ Shapes: N images, D width of an embedding.
 from __future__ import annotations
 
 from collections.abc import Iterable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import lru_cache
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import numpy as np
@@ -24,9 +27,10 @@ from nextscale.assets.home.project import Project
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import SOURCE_SPECS, families_with_records
 from nextscale.infra.files import storage
+from nextscale.infra.files.checksums import checksum
 from nextscale.infra.job import JobSpec, Resources
 from nextscale.infra.outputs.large_tables import convert_to_matrix
-from nextscale.infra.outputs.manifest import digest, read_table
+from nextscale.infra.outputs.manifest import MANIFEST, DamagedManifestError, FileEntry, digest, read_table
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.fingerprints.pins import apply_pins, pin
 from nextscale.jobs.curate.pictures.settings import Embedding, EmbedSettings, TransformersEmbedder
@@ -45,6 +49,7 @@ _TEXT_CUTOFFS = {"SigLIP": 0.06}
 
 _SEARCH_EMBEDDING = Embedding(encoder=TransformersEmbedder(model=SEARCH_MODEL))
 _JOB = "nextscale.jobs.curate.pictures.embed:run"
+_SUFFIX = ".embeddings.parquet"
 _BLOCK = 512
 _ROUNDING = 2e-3
 """A bound on how far half precision can shift the difference between two similarities of unit vectors."""
@@ -113,11 +118,9 @@ def list_embeddings(project: Project, places: Iterable[Place], family: str) -> l
         if len(some := [one for one in own if one.asset.key == f"{family}/{stage}"]) == len(scored)
     }
     folders = [_locate_cache(project, place) for place in scored]
-    if all(map(project.find_manifest, folders)):
+    if all(_is_cached(project, folder) for folder in folders):
         encoder = apply_pins(project.home, _SEARCH_EMBEDDING), None, ()
-        found.append(
-            Embeddings("SigLIP", _list_files(project, folders, ".embeddings.parquet"), encoder=encoder)
-        )
+        found.append(Embeddings("SigLIP", _list_files(project, folders, _SUFFIX), encoder=encoder))
     if embedded := outputs.pop("embedded", None):
         is_own, described = _describe_embedded(project, embedded)
         (last if is_own else found).insert(0, described)
@@ -138,11 +141,14 @@ def compute_embeddings(project: Project, places: Iterable[Place], family: str, r
         fix = f"Curate a source of {', '.join(families_with_records('image'))} first"
         raise UserError(f"the home has no measured {family} images", project.home, fix)
     inference = project.recipe._inference
-    for place in (one for one in scored if not project.find_manifest(_locate_cache(project, one))):
+    for place in (one for one in scored if not _is_cached(project, _locate_cache(project, one))):
         measured, folder = (
             place.asset.settings(project.recipe, place.partition),
             _locate_cache(project, place),
         )
+        if storage.exists(storage.join(folder, MANIFEST)):  # The output is finished, but damaged.
+            project.remove_manifest(folder)
+            storage.remove(folder)
         limits = {name: getattr(measured, name) for name in ("source", "max_pixels")}
         pin(project.home, settings := EmbedSettings(**limits, embedding=_SEARCH_EMBEDDING))
         area = folder.rpartition("/")[0]
@@ -200,6 +206,29 @@ def _locate_cache(project: Project, scored: Place) -> str:
     return storage.join(project.home, CACHE, str(scored.partition), name)
 
 
+def _is_cached(project: Project, folder: str) -> bool:
+    """Return whether a folder of the cache has a finished output whose embeddings are undamaged."""
+    with suppress(DamagedManifestError):
+        if manifest := project.find_manifest(folder):
+            tables = (one for one in manifest.files if one.path.endswith(_SUFFIX))
+            return all(_has_checksum(storage.join(folder, one.path), one) for one in tables)
+    return False
+
+
+def _has_checksum(uri: str, entry: FileEntry) -> bool:
+    if not storage.exists(uri):
+        return False
+    if storage.is_remote(uri):
+        return _hash_object(uri, storage.file_info(uri).version) == entry.sha256
+    return checksum(Path(uri)) == entry.sha256
+
+
+@lru_cache(maxsize=1 << 16)
+def _hash_object(uri: str, _version: str) -> str:
+    """Return the checksum of one version of a remote file, which every page of the gallery asks for."""
+    return storage.sha256(uri)
+
+
 def _list_files(project: Project, outputs: Iterable[Place | str], suffix: str) -> tuple[tuple[str, str], ...]:
     manifests = (
         (one, project.find_manifest(one)) if isinstance(one, str) else (one.folder, one.manifest)
@@ -224,9 +253,7 @@ def _describe_embedded(project: Project, places: Sequence[Place]) -> tuple[bool,
     name = names.get(variant.partition("/")[0], "the recipe's encoder")
     trained = tuple(first.upstream.get("tokenizer/semantic", ()))
     encoder = None if name == "DINOv2" else (settings.embedding, settings.pretrained, trained)
-    return variant == OWN, Embeddings(
-        name, _list_files(project, places, ".embeddings.parquet"), encoder=encoder
-    )
+    return variant == OWN, Embeddings(name, _list_files(project, places, _SUFFIX), encoder=encoder)
 
 
 @lru_cache(maxsize=1)

@@ -1,8 +1,8 @@
 """A file format for fixed-size rows, from which a few rows can be read cheaply, even in an object store.
 
 The file has a table with the start of each block, as 64-bit integers, followed by the blocks, compressed with
-zstd. Parquet is unsuitable: with such small row groups, its footer alone is larger than the data that a
-search reads.
+zstd. Each block is a cache entry with its own checksum, because a search reads only a few blocks. Parquet is
+unsuitable: with such small row groups, its footer alone is larger than the data that a search reads.
 """
 
 from __future__ import annotations
@@ -16,6 +16,7 @@ import pyarrow as pa
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
+from nextscale.infra.files.caches import add_checksum, remove_checksum
 
 Rows = npt.NDArray[Any]
 """A numpy structured array with one element per row."""
@@ -87,7 +88,9 @@ def _read_rows(wanted: Mapping[str, Ints], kind: np.dtype[Any], make: Callable[[
             start, end = np.frombuffer(entries, np.int64).tolist()
             if not 0 < start < end < start + 2 * _BLOCK_ROWS * kind.itemsize + 1024:
                 raise ValueError("a block has no valid place")
-            data = _CODEC.decompress(storage.read_range(uri, start, end - start), _BLOCK_ROWS * kind.itemsize)
+            if (content := remove_checksum(storage.read_range(uri, start, end - start))) is None:
+                raise ValueError("a block has a wrong checksum")
+            data = _CODEC.decompress(content, _BLOCK_ROWS * kind.itemsize)
         except (ValueError, OSError) as error:
             raise _DamagedRowsError(f"the index is damaged ({error})", uri, "Check the disk") from error
         return np.frombuffer(data, np.uint8).reshape(_BLOCK_ROWS, -1)[rows].tobytes()
@@ -97,4 +100,4 @@ def _read_rows(wanted: Mapping[str, Ints], kind: np.dtype[Any], make: Callable[[
 
 
 def _compress(block: Rows) -> bytes:
-    return bytes(_CODEC.compress(block.view(np.uint8), asbytes=True))
+    return add_checksum(_CODEC.compress(block.view(np.uint8), asbytes=True))

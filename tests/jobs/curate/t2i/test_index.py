@@ -145,6 +145,12 @@ def test_a_kill_or_damage_leads_to_the_same_index(tmp_path, monkeypatch):
     rows = next(tmp_path.glob("cache/*/rows/*"))
     rows.write_bytes(rows.read_bytes()[:-9])
     assert (search(own, earlier, tmp_path), files(tmp_path / "cache")) == (expected, whole)
+    # The file ends with the block of the wanted row. Many of its bytes can change and still decompress.
+    for at in range(-100, 0, 20):
+        data = bytearray(rows.read_bytes())
+        data[at] ^= 1
+        rows.write_bytes(data)
+        assert (search(own, earlier, tmp_path), files(tmp_path / "cache")) == (expected, whole)
     for path in (path for path in (tmp_path / "cache").rglob("*.keys") if path.stat().st_size):
         path.write_bytes(bytes(path.stat().st_size))
     assert (search(own, earlier, tmp_path), files(tmp_path / "cache")) == (expected, whole)

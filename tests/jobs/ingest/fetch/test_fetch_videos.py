@@ -25,7 +25,7 @@ from nextscale.jobs.curate.video.interleave import Interleaver
 from nextscale.jobs.curate.video.originals import read_again
 from nextscale.jobs.curate.video.settings import DisFlow, InterleaveSettings, TrackSettings
 from nextscale.jobs.curate.video.track import Tracker
-from nextscale.jobs.ingest.fetch.videos import fetch_video
+from nextscale.jobs.ingest.fetch.videos import fetch_video, list_unchecked_prefixes
 from nextscale.jobs.ingest.sources import VideoRecord
 from nextscale.jobs.ingest.sources.discover import list_shards
 from nextscale.jobs.ingest.sources.read import read_videos
@@ -36,13 +36,20 @@ VIDEO = b"\0\0\0\x18ftypmp42" + bytes(500)
 
 
 class Site(BaseHTTPRequestHandler):
-    """Serves `/<status>/...`; `asked` has the paths."""
+    """Serves `/<status>/...`; `asked` has the paths. `robots` is a robots.txt, or the status of that file."""
 
     asked: list[str]
+    robots: bytes | int
 
     def do_GET(self) -> None:
         self.asked.append(self.path)
-        status = int(self.path.split("/")[1])
+        is_robots = self.path == "/robots.txt"
+        status = self.robots if is_robots else int(self.path.split("/")[1])
+        if isinstance(status, bytes):
+            self.send_response(200)
+            self.end_headers()
+            self.wfile.write(status)
+            return
         if status != 200:
             self.send_error(status)
             return
@@ -59,9 +66,9 @@ class Site(BaseHTTPRequestHandler):
 
 @pytest.fixture
 def site() -> Iterator[str]:
-    Site.asked = []
+    Site.asked, Site.robots = [], 404
     with ThreadingHTTPServer(("127.0.0.1", 0), Site) as server:
-        threading.Thread(target=server.serve_forever, daemon=True).start()
+        threading.Thread(target=server.serve_forever, args=(0.01,), daemon=True).start()
         yield f"http://127.0.0.1:{server.server_port}"
         server.shutdown()
 
@@ -78,6 +85,36 @@ def test_a_video_is_fetched_once(site: str, tmp_path: Path) -> None:
     asked = len(Site.asked)
     fetch_video(clips[0], tmp_path / "cache", 1000)
     assert len(Site.asked) == asked
+
+
+@pytest.mark.integration
+@pytest.mark.parametrize(
+    ("robots", "respects", "reason"),
+    [
+        (b"User-agent: *\nDisallow: /200/a", True, "robots"),
+        (b"User-agent: *\nDisallow: /200/a", False, None),
+        (b"User-agent: *\nDisallow: /200/b", True, None),
+        (503, True, "not_fetched"),
+    ],
+)
+def test_a_video_that_robots_txt_forbids_is_not_requested(
+    site: str, tmp_path: Path, robots: bytes | int, respects: bool, reason: str | None
+) -> None:
+    Site.robots = robots
+    source = KoalaSource(uri=str(tmp_path), address=f"{site}/200/{{id}}.mp4", respect_robots=respects)
+    record = VideoRecord("a", url=f"{site}/200/a.mp4")
+    assert fetch_video(record, tmp_path, 1000, unchecked=list_unchecked_prefixes(source)).reason == reason
+    assert ("/200/a.mp4" in Site.asked, "/robots.txt" in Site.asked) == (reason is None, respects)
+
+
+@pytest.mark.integration
+def test_a_damaged_download_is_repeated(site: str, tmp_path: Path) -> None:
+    record = VideoRecord("a", url=f"{site}/200/a.mp4")
+    path = Path(str(fetch_video(record, tmp_path, 1000).video))
+    path.write_bytes(VIDEO[:-1] + b"\1")
+    assert fetch_video(record, tmp_path, 1000, downloads=False).reason == "unavailable"
+    assert fetch_video(record, tmp_path, 1000).video == str(path)
+    assert path.read_bytes() == VIDEO
 
 
 @pytest.mark.integration
@@ -130,21 +167,23 @@ def test_a_video_that_cannot_be_fetched_has_a_reason(
     ],
 )
 def test_a_site_that_refuses_to_answer_now_says_nothing_about_the_video(
-    answer: str, reason: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+    answer: str, reason: str, site: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     def refuse(*_: object) -> None:
         raise ExtractorError(answer, expected=True)
 
     monkeypatch.setattr(GenericIE, "_real_extract", refuse)
-    record = fetch_video(VideoRecord("a", url="http://127.0.0.1:1/a.mp4"), tmp_path, 1000)
+    record = fetch_video(VideoRecord("a", url=f"{site}/200/a.mp4"), tmp_path, 1000)
     assert record.reason == reason
     assert answer in str(record.detail)
 
 
-def test_without_yt_dlp_it_says_what_to_install(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_without_yt_dlp_it_says_what_to_install(
+    site: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setitem(sys.modules, "yt_dlp", None)
     with pytest.raises(UserError, match=r"pip install 'nextscale\[videos\]'"):
-        fetch_video(VideoRecord("a", url="http://127.0.0.1:1/"), tmp_path, 1000)
+        fetch_video(VideoRecord("a", url=f"{site}/200/a.mp4"), tmp_path, 1000)
 
 
 def listed(folder: Path, address: str) -> tuple[KoalaSource, ShardRows]:
