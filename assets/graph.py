@@ -29,7 +29,7 @@ from nextscale.assets.pack import data_cards, packing
 from nextscale.assets.partitions import FAMILIES
 from nextscale.assets.tokenize import diffusion, tokenizer, tokens
 from nextscale.assets.train import reinforcement, replay, training
-from nextscale.infra.outputs.document import Family
+from nextscale.infra.outputs.document import Family, TextSegment
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.faces.settings import Blurring
 from nextscale.jobs.curate.redaction.settings import PHONE_CORRECTION, Redacting
@@ -37,6 +37,7 @@ from nextscale.jobs.curate.texts.settings import CheckingTexts
 from nextscale.jobs.ingest.sources.discover import raw_asset
 
 _FACE_CORRECTION = WrongResult("small faces are found in large images")
+_ADDRESS_CORRECTION = WrongResult("e-mail addresses are redacted")
 _SEMANTIC = "tokenizer/semantic"
 
 
@@ -60,6 +61,11 @@ def job_assets(recipe: Recipe) -> list[JobAsset]:
     if redaction and redaction.phone:
         curated = [_add_correction(asset, recipe, Redacting, PHONE_CORRECTION) for asset in curated]
     curated = [reduce(_raise_version, asset.latest_fixes, asset) for asset in curated]
+    if redaction and redaction.spares_outputs:  # This fix must stay the last that raises these versions.
+        note = _ADDRESS_CORRECTION.only_if_found(_has_address)
+        curated = [
+            one if one.key == _SEMANTIC else _add_correction(one, recipe, Redacting, note) for one in curated
+        ]
     curated = decontamination.with_indexes(recipe, curated)
     curated += replay.assets(recipe)
     final = corrections.select_final(curated)
@@ -90,6 +96,15 @@ def job_assets(recipe: Recipe) -> list[JobAsset]:
         *task_evaluation.assets(recipe),
         *overview.assets(recipe, extracted),
     ]
+
+
+def _has_address(folder: str, _inputs: object) -> bool:
+    """Return whether the documents of a finished output have an e-mail address."""
+    from nextscale.jobs.common.formats.tar_reader import iter_documents
+    from nextscale.jobs.curate.redaction.find import find_emails
+
+    segments = (segment for document in iter_documents(folder) for segment in document.segments)
+    return any(any(find_emails(one.text)) for one in segments if isinstance(one, TextSegment))
 
 
 def _add_curation_settings(asset: JobAsset, kind: type[BaseModel], **sections: object) -> JobAsset:

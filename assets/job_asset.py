@@ -52,11 +52,21 @@ class WrongResult(str):
     """
 
     shown_by: Callable[[Manifest], bool] | None = None
+    found_by: Callable[[str, Mapping[str, Sequence[str]]], bool] | None = None
 
     def only_if(self, shown_by: Callable[[Manifest], bool]) -> WrongResult:
         """Return the note for only those outputs whose manifest passes a test. The others are outdated."""
         note = WrongResult(self)
         note.shown_by = shown_by
+        return note
+
+    def only_if_found(self, found_by: Callable[[str, Mapping[str, Sequence[str]]], bool]) -> WrongResult:
+        """Return the note for only those outputs in which a search finds the fault. The others stay fresh.
+
+        The search gets the folders of the output and of its inputs, and runs once for each output.
+        """
+        note = self.only_if(lambda _manifest: False)
+        note.found_by = found_by
         return note
 
     def applies_to(self, manifest: Manifest | None) -> bool:
@@ -93,7 +103,10 @@ class JobAsset:
     records_from: tuple[str, ...] = ()
     """The keys of the inputs whose kept records this asset must each keep, reject or mark as errored."""
     tests_from: tuple[str, ...] = ()
-    """The keys of the inputs of which the job reads only the drops that have records of a test split."""
+    """The keys of the inputs that the job reads only if any of them has records of a test split.
+
+    The fingerprint covers only the drops with such records. The job's other inputs are made from the rest.
+    """
     reads_sides: bool = False
     """Whether the job needs to know what its model has trained on and held out; see `JobSpec.ancestors`."""
     levels_read: Mapping[str, Sequence[str]] = field(default_factory=dict)
@@ -169,6 +182,12 @@ class JobAsset:
         number = int(version) if version.isdecimal() else 0
         notes = (note for since, note in self.corrections.items() if int(since) > number)
         return [note for note in notes if isinstance(note, WrongResult) and note.applies_to(manifest)]
+
+    def list_searched_faults(self, version: str) -> list[WrongResult]:
+        """Return the notes with `only_if_found` that may apply to an output of a job version."""
+        number = int(version) if version.isdecimal() else 0
+        notes = (note for since, note in self.corrections.items() if int(since) > number)
+        return [note for note in notes if isinstance(note, WrongResult) and note.found_by]
 
     @property
     def code_part(self) -> str | None:

@@ -25,6 +25,7 @@ from nextscale.assets.home.input_partitions import input_partitioning as input_p
 from nextscale.assets.home.input_partitions import partitions_read
 from nextscale.assets.home.input_partitions import raw_family as raw_family
 from nextscale.assets.home.project import Project
+from nextscale.assets.home.stored_faults import has_stored_fault
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.namespace import UNPREFIXED, Namespace
 from nextscale.assets.partitions import FAMILIES, Drops, partition_keys
@@ -81,6 +82,13 @@ class Place:
     def version(self) -> str:
         """The version of the job that built this output, or that will build it."""
         return self.older or self.asset.version
+
+    @property
+    def is_outdated(self) -> bool:
+        """Whether the job has had a fix since this output, apart from faults that the output is free of."""
+        if self.older is None or self.is_adopted:
+            return self.is_adopted
+        return len(self.asset.list_searched_faults(self.older)) < int(self.asset.version) - int(self.older)
 
     @property
     def is_adopted(self) -> bool:
@@ -249,12 +257,13 @@ class Locator:
             if len(keys) > 1:
                 self._read_ahead(key, keys)
             found[key] = [self._require_finished(key, one) for one in keys]
-            if key in asset.tests_from:
-                found[key] = [pair for pair in found[key] if _has_test_records(find(pair[0]))]
-                if not found[key]:
-                    del found[key]
-        recipe = self.project.recipe
         hashes = {key: [content for _, content in pairs] for key, pairs in found.items()}
+        for key in asset.tests_from:
+            hashes[key] = [content for folder, content in found[key] if _has_test_records(find(folder))]
+        if not any(hashes[key] for key in asset.tests_from):
+            found = {key: pairs for key, pairs in found.items() if key not in asset.tests_from}
+        hashes = {key: some for key, some in hashes.items() if some or key not in asset.tests_from}
+        recipe = self.project.recipe
         previous = None
         if asset.earlier_drops:
             previous, hashes[asset.key] = self._earlier_drop_outputs(asset, self._numbers[str(partition)])
@@ -317,11 +326,21 @@ class Locator:
             for version, name in names.items()
             if name in there
         ]
-        older = [place for place in older if not asset.list_faults(place.version, place.manifest)]
+        older = [place for place in older if not self._is_wrong(place)]
         if finished := next((place for place in older if place.manifest), None):
             return finished
         is_continued = older and today.fingerprint not in there and asset.is_costly(recipe, partition)
         return older[0] if is_continued else today
+
+    def _is_wrong(self, place: Place) -> bool:
+        """Return whether an older version's output has a fault, because of which it must not be used."""
+        asset, manifest = place.asset, place.manifest
+        if asset.list_faults(place.version, manifest):
+            return True
+        return manifest is not None and any(
+            has_stored_fault(self.project.home, place.folder, manifest, place.upstream, note)
+            for note in asset.list_searched_faults(place.version)
+        )
 
     def _earlier_drop_outputs(self, asset: JobAsset, count: int) -> tuple[Place | None, list[str]]:
         """Return the location of an asset's output for the last of its first `count` drops, or None for 0.

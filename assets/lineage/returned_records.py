@@ -21,7 +21,7 @@ _SHOWN = 20
 def describe_returned_records(home: str, places: Iterable[Place]) -> list[str]:
     """Return a warning if an outdated output holds a record that should have stayed forgotten."""
     stages = {SOURCE_SPECS[one].measuring_stage for one in families_with_records("edit", "dialogue", "page")}
-    outdated = [one for one in places if one.asset.key in stages and one.manifest and one.older]
+    outdated = [one for one in places if one.asset.key in stages and one.manifest and one.is_outdated]
     if not outdated or not (forgotten := read_forgotten(home)):
         return []
     matcher, returned = ForgottenImages(build_signatures(home)), dict[str, str]()

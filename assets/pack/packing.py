@@ -8,7 +8,8 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
+from functools import partial
 from typing import Any
 
 import numpy as np
@@ -17,14 +18,16 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from nextscale.assets.checks import Check, Published, Verdict, count_values, no_problems
-from nextscale.assets.job_asset import JobAsset
+from nextscale.assets.ingest.reader_corrections import is_synthetic
+from nextscale.assets.job_asset import JobAsset, WrongResult
 from nextscale.assets.selection import select
 from nextscale.assets.tokenize.tokens import TOKENIZER, tokens_read
 from nextscale.infra.families import SOURCE_SPECS, TEXT_ONLY
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import parse_id
-from nextscale.infra.outputs.manifest import read_table
+from nextscale.infra.outputs.manifest import read_manifest, read_table
 from nextscale.infra.outputs.piece_ids import shift_ids
+from nextscale.infra.outputs.splits import TEST
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.stage_packs import find_rebalancing, have_equal_packs
 from nextscale.jobs.curate.scores.settings import score_key
@@ -38,6 +41,7 @@ TOLERANCE = 0.01
 
 _TRAINING_FOLDER = re.compile(r"checkpoints/[^/]+/[0-9a-f]{16}")
 
+_TEST_COPIES = WrongResult("crops of test images and copies of test videos are left out, from any drop")
 _LONG_TEXTS = "texts that are too long for a pack are cut into pieces, instead of being left out"
 
 _ROUNDING = 1e-9
@@ -74,6 +78,9 @@ def assets(
     )
     measured = [one.measuring_stage for one in SOURCE_SPECS.values() if one.measuring_stage in behind]
     has_texts = any(one.family in TEXT_ONLY for one in recipe.packed_stages[stage].portions.values())
+    corrections: dict[str, str] = {"9": _LONG_TEXTS} if has_texts else {}
+    if not all(map(is_synthetic, recipe.sources.given().values())):
+        corrections[str(9 + has_texts)] = _TEST_COPIES.only_if_found(partial(_has_test_copy, measured))
     return [
         JobAsset(
             key=f"packs/{stage}",
@@ -97,11 +104,24 @@ def assets(
                 *([EVERY_FAMILY] if leaves_out else []),
             ),
             thresholds={"packs_per_step": True, "packing": {"min_balance"}},
-            version="9" if has_texts else "8",
-            corrections={"9": _LONG_TEXTS} if has_texts else {},
+            version=max(corrections, key=int, default="8"),
+            corrections=corrections,
             added={"8": (*earlier, *measured, "ancestors")},
         )
     ]
+
+
+def _has_test_copy(measured: Sequence[str], folder: str, inputs: Mapping[str, Sequence[str]]) -> bool:
+    """Return whether finished packs hold a copy of a test record, by the outputs of `measured`."""
+    if not (folders := [one for key in measured for one in inputs.get(key, ())]):
+        return False
+    from nextscale.jobs.curate.split_copies import find_copy_keys
+
+    keys = find_copy_keys(folders, TEST)
+    paths = (one for one in read_manifest(folder).paths(".parquet") if one.startswith("data/catalogue"))
+    tables = (read_table(storage.join(folder, path), ["sample_id", "status"]) for path in paths)
+    kept = (one["sample_id"].filter(pc.equal(one["status"], "kept")) for one in tables)
+    return bool(len(keys)) and any(np.isin(ids.to_numpy(), keys).any() for ids in kept)
 
 
 def _settings(recipe: Recipe, stage: str) -> PackSettings:

@@ -154,5 +154,5 @@ def _status_from_event(
     state: State = "stale"
     is_same_code = any(one == tags.get("dagster/code_version") for one in checked)
     if tags.get("dagster/data_version") == place.content and is_same_code:
-        state = "failed" if tags.get(CHECKS_TAG) != "passed" else "outdated" if place.older else "fresh"
+        state = "failed" if tags.get(CHECKS_TAG) != "passed" else "outdated" if place.is_outdated else "fresh"
     return StageStatus(asset.key, partition, state, place.manifest.counts, place.folder)

@@ -9,7 +9,7 @@ from __future__ import annotations
 import json
 import math
 from collections import Counter
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from functools import partial
 from typing import Any
 
@@ -19,7 +19,7 @@ import pyarrow.compute as pc
 
 from nextscale.assets.checks import Check, Published, Verdict, count_values, no_problems
 from nextscale.assets.checks.kept_records import KEEPS_RECORDS, NOT_EMPTY
-from nextscale.assets.job_asset import JobAsset
+from nextscale.assets.job_asset import JobAsset, WrongResult
 from nextscale.assets.partitions import level_of
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import SPECS
@@ -28,6 +28,7 @@ from nextscale.infra.job import Resources
 from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.document import Family
 from nextscale.infra.outputs.manifest import open_table, read_manifest
+from nextscale.jobs.common.formats.tar_reader import iter_documents
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.tokenize.extract.settings import StageUse, TokensSettings, UsedSettings
 
@@ -40,7 +41,7 @@ _TEMPLATES = "dialogues now match chat templates whose markers end in a space or
 
 _THOUGHTS = "the <think> block of an answer has the model's own tokens, and replaces the empty block"
 
-_SIDES = "an image whose text names a side in another language than English is not mirrored"
+_SIDES = WrongResult("an image whose text names a side in another language than English is not mirrored")
 
 _COPIES = "copies of an image or a text are held out together, also across families"
 
@@ -122,6 +123,13 @@ def _may_have_answers(documents: JobAsset) -> bool:
     return not documents.has_images or (family is not None and "reply" in SPECS[family].texts.purposes)
 
 
+def _has_mirrored_side(documents: str, _folder: str, inputs: Mapping[str, Sequence[str]]) -> bool:
+    """Return whether tokens were made from a document that a rule with only English words let be mirrored."""
+    from nextscale.jobs.tokenize.extract.side_words import names_a_side_abroad
+
+    return any(names_a_side_abroad(one) for folder in inputs[documents] for one in iter_documents(folder))
+
+
 def _asset(recipe: Recipe, documents: JobAsset, levels: tuple[str, ...]) -> JobAsset:
     tokens, is_cuda = recipe.tokens, recipe.tokens.device == "cuda"
     workers = tokens.workers or recipe.inference.workers
@@ -150,7 +158,8 @@ def _asset(recipe: Recipe, documents: JobAsset, levels: tuple[str, ...]) -> JobA
         )
     if tokens.views and tokens.views.flip:
         version = str(int(common["version"]) + 1)
-        common |= {"version": version, "corrections": common["corrections"] | {version: _SIDES}}
+        note = _SIDES.only_if_found(partial(_has_mirrored_side, documents.key))
+        common |= {"version": version, "corrections": common["corrections"] | {version: note}}
     is_interleaved = SPECS[_family(documents.key)].target == "interleaved"
     return JobAsset(
         inputs=(documents.key, TOKENIZER, *([f"used/{_family(documents.key)}"] if tokens.only_used else [])),

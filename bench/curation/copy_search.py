@@ -17,12 +17,16 @@ import sys
 from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import patch
 
 import numpy as np
 
 from bench.data.copies_data import EMBEDDED, IMAGES, prepare
 from bench.harness import kept, write_result
 from bench.scorecard.copies import Case, Result, count_result
+from nextscale.jobs.common.runtime.array_steps import ArraySteps
+from nextscale.jobs.curate.pictures import neighbour_index
+from nextscale.jobs.curate.pictures.semantic_search import find_semantic_duplicates
 
 ROOT = Path(__file__).parents[2]
 SEARCHES = {
@@ -56,10 +60,10 @@ def score_cases(cases: list[Case], pairs: list[list[int]]) -> dict[str, Any]:
 
 def count_missed(work: Path, min_similarity: float, pairs: list[list[int]]) -> int:
     """Count the kept real images that duplicate another kept real image, by comparing all pairs."""
-    from nextscale.jobs.curate.pictures.duplicates import embedding_duplicates
-
     rows = np.setdiff1d(np.arange(EMBEDDED), [copy for copy, _ in pairs])
-    return sum(map(bool, embedding_duplicates(np.load(work / "embeddings.npy")[rows], min_similarity)))
+    with patch.object(neighbour_index, "MAX_EXHAUSTIVE", len(rows)):
+        found = find_semantic_duplicates(np.load(work / "embeddings.npy")[rows], min_similarity, ArraySteps())
+    return sum(map(bool, found))
 
 
 def measure(work: Path, before: Path, search: str, images: int) -> dict[str, Any]:

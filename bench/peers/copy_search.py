@@ -12,10 +12,10 @@ from typing import Any
 
 import cv2
 import numpy as np
+import pyarrow as pa
 import pyarrow.parquet as pq
 
-from nextscale.jobs.curate.pictures import altered_copies
-from nextscale.jobs.curate.pictures.duplicates import embedding_duplicates
+from nextscale.jobs.curate.pictures import altered_copies, duplicates
 
 if HAS_INDEX := bool(find_spec("nextscale.jobs.curate.pictures.neighbour_index")):
     from nextscale.jobs.common.runtime.array_steps import ArraySteps
@@ -57,7 +57,7 @@ def main(work: Path, search: str, images: int) -> None:
         thumbnails = pq.read_table(work / "thumbnails.parquet")["thumbnail"].take(order)
         start = time.process_time()
         if HAS_INDEX:
-            gallery = altered_search.embed_gallery(thumbnails, ArraySteps())
+            gallery = altered_copies.Gallery.read(pa.table({"thumbnail": thumbnails}))
             found = altered_search.find_originals(gallery, ArraySteps())
         else:
             release: Any = altered_copies
@@ -65,8 +65,11 @@ def main(work: Path, search: str, images: int) -> None:
     else:
         given = np.load(work / "embeddings.npy")[order], float(search)
         start = time.process_time()
+        older: Any = duplicates
         matches = (
-            find_semantic_duplicates(*given, ArraySteps()) if HAS_INDEX else embedding_duplicates(*given)
+            find_semantic_duplicates(*given, ArraySteps())
+            if HAS_INDEX
+            else older.embedding_duplicates(*given)
         )
         found = [match[0] if match else None for match in matches]
     pairs = [(order[row], order[first]) for row, first in enumerate(found) if first is not None]

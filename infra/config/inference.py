@@ -56,6 +56,10 @@ class Inference(Section):
 
     With `auto`, up to four workers share a large GPU of this machine if `workers` exceeds its GPUs.
     """
+    search_on_gpu: bool = False
+    """Whether the searches for altered copies, semantic duplicates and typical photos compare embeddings on a
+    GPU of the job's own machine. The results are those of a CPU.
+    """
 
     @property
     def wants_gpu(self) -> bool:

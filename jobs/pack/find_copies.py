@@ -16,7 +16,7 @@ from nextscale.infra.outputs.manifest import Output, Receipt, read_table
 from nextscale.infra.outputs.splits import NEAR_VALIDATION, TEST, TRAIN, VALIDATION
 from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.curate.content_index import SCHEMA, ContentIndex
-from nextscale.jobs.curate.split_copies import read_split_contents
+from nextscale.jobs.curate.split_copies import CONTENTS, iter_copies, read_split_contents
 from nextscale.jobs.pack.contents import Documents, draw_fractions, join_tables
 from nextscale.jobs.pack.exchange import work_file
 from nextscale.jobs.pack.inputs import TokenFile, open_tokens
@@ -131,7 +131,16 @@ def find_trained(unit: Unit[tuple[str, ...]], output: Output, targets: str) -> R
 
 def collect_tests(unit: Unit[tuple[str, ...]], output: Output) -> Receipt:
     """Write the contents of the test records in some files of measures."""
-    write_work_table(
-        output, unit.name, join_tables((read_split_contents(uri, TEST) for uri in unit.payload), SCHEMA)
-    )
+    tables = (read_split_contents(uri, TEST) for uri in unit.payload)
+    write_work_table(output, unit.name, join_tables(tables, CONTENTS))
+    return receipt(unit.name)
+
+
+def collect_test_copies(unit: Unit[tuple[str, ...]], output: Output, tests: str) -> Receipt:
+    """Write the contents of the records in some files of measures that copy a record in the file `tests`.
+
+    The signatures in token files cannot show that an image is a crop, or that two clips have the same frames.
+    """
+    tables = (contents for contents, _ in iter_copies(unit.payload, read_table(tests)))
+    write_work_table(output, unit.name, join_tables(tables, SCHEMA))
     return receipt(unit.name)

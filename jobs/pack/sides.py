@@ -24,13 +24,14 @@ import pyarrow.compute as pc
 
 from nextscale.infra.outputs.manifest import _read_manifests
 from nextscale.jobs.curate.content_index import SCHEMA, tabulate_keys
-from nextscale.jobs.curate.split_copies import list_measures
+from nextscale.jobs.curate.split_copies import CONTENTS, list_measures
 from nextscale.jobs.pack.contents import Mask, join_tables
 from nextscale.jobs.pack.find_copies import (
     LINKS,
     TARGETS,
     Drawing,
     collect_targets,
+    collect_test_copies,
     collect_tests,
     find_trained,
     link_documents,
@@ -65,7 +66,7 @@ class Precedents:
     ancestors: Sequence[str] = ()
     """The packs behind the checkpoints that this stage, or an earlier one, goes on from."""
     measured: Sequence[str] = ()
-    """The outputs of the measuring stages that have records of a test split."""
+    """The outputs of all measuring stages, if any of them has records of a test split."""
 
     @property
     def packs(self) -> list[str]:
@@ -158,13 +159,16 @@ class SideChooser:
         return np.asarray(read_results(output, receipts, pa.schema([("lead", pa.uint64())]))["lead"])
 
     def _collect_tests(self) -> str | None:
-        """Write the contents of all test records to one file, and return its URI if there are any."""
+        """Write the contents of all test records and their copies to one file, and return its URI, if any."""
         output, files = self.steps.output, list_measures(self.precedents.measured)
         if not files:
             return None
         units = group(files, lambda _: 1, _TEST_FILES_PER_UNIT)
         receipts = self.steps.do("tests", units, partial(collect_tests, output=output))
-        return write_work_table(output, "test-contents", read_results(output, receipts, SCHEMA))
+        tests = read_results(output, receipts, CONTENTS)
+        work = partial(collect_test_copies, output=output, tests=write_work_table(output, "tests", tests))
+        copies = read_results(output, self.steps.do("test-copies", units, work), SCHEMA)
+        return write_work_table(output, "test-contents", join_tables([tests, copies], SCHEMA))
 
 
 _INHERITED = -2

@@ -98,7 +98,7 @@ def _describe(model: StoredModel) -> dict[str, Any]:
         "recipe_file": archived_uri(home, recipe_id(recipe))
         if recipe and is_archived(home, recipe)
         else None,
-        "state": "stale" if not model.stored.is_current else "outdated" if place.older else "fresh",
+        "state": "stale" if not model.stored.is_current else "outdated" if place.is_outdated else "fresh",
         "finished": place.manifest is not None,
         "step": place.manifest.metadata["steps"] if place.manifest else max(steps, default=0),
         "checkpoints": steps,

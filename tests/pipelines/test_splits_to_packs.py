@@ -5,13 +5,22 @@ import shutil
 from contextlib import nullcontext
 from random import Random
 
+import av
 import pyarrow.parquet as pq
 import pytest
 from PIL import Image
 from tests.copied_images import COPIES, encode_jpeg, make_image
 from tests.pipelines.test_unified import ONE_WORKER, call
 from tests.unfitted import draft
-from tests.unified_inputs import FOLDERS, STAGES, as_options, name_sources, write_unified_inputs, write_video
+from tests.unified_inputs import (
+    FOLDERS,
+    STAGES,
+    as_options,
+    make_video,
+    name_sources,
+    write_unified_inputs,
+    write_video,
+)
 from text_curation import Curation
 
 from nextscale import Project, UserError
@@ -57,7 +66,14 @@ def move_into_splits(folder):
     shutil.rmtree(folder / "videos")
     for number, split in enumerate(SPLITS):
         write_video(folder / f"videos/{split}_{number}.mp4", number)
-    shutil.copy(folder / "videos/test_3.mp4", folder / "videos/train_9.mp4")
+    shutil.copy(folder / "videos/test_3.mp4", folder / "videos/train_1.mp4")
+    with av.open(folder / "videos/test_3.mp4") as video:
+        frames = [frame.to_ndarray(format="rgb24")[10:, 10:].copy() for frame in video.decode(video=0)]
+    (folder / "videos/train_9.mp4").write_bytes(make_video(frames, fps=10))
+    for side in ("control", "target"):
+        edit = Image.open(folder / f"edits/test/{side}/3.png")
+        edit.crop((edit.width // 8, edit.height // 8, *edit.size)).save(folder / f"edits/train/{side}/9.png")
+    shutil.copy(folder / "edits/test/target/3.txt", folder / "edits/train/target/9.txt")
     for family in ("texts", "dialogues"):
         rows = (folder / family / "rows.jsonl").read_text().splitlines(keepends=True)
         (folder / family / "rows.jsonl").unlink()
@@ -73,6 +89,7 @@ def packed(tmp_path_factory, ray_session):
     # A hash would hold out half of the training data, if the validation split did not replace it.
     overrides |= {f"stages.{STAGES[0]}.packing.held_out": 0.5, "sources.t2i.shard_records": 7}
     overrides |= {"sources.t2i.drop_shards": 1, "curation.edit.synthetic": {"per_picture": 1}}
+    overrides |= {"sources.video.shard_records": 3, "sources.video.drop_shards": 1}
     options = ["--recipe", "unified", *as_options(overrides), "--select", f"packs/{STAGES[0]}"]
     done = call(folder / "home", "run", *options)
     assert done.returncode == 0, done.stderr
@@ -127,8 +144,16 @@ def test_a_resized_copy_of_a_test_image_in_another_drop_is_not_trained_on(packed
 def test_a_copy_of_a_test_video_is_rejected(packed):
     rows = read_rows(packed[0], "curated/video/filtered/*/*/data/catalogue.parquet")
     assert {row["source"].partition("#")[0] for row in rows if row["reason"] == "test_copy"} == {
-        "train_9.mp4"
+        "train_1.mp4"
     }
+
+
+@pytest.mark.parametrize(("family", "name"), [("video", "train_9.mp4"), ("edit", "9.png")])
+def test_a_crop_of_a_test_edit_or_of_another_drops_test_video_is_not_packed(packed, family, name):
+    tokens = read_rows(packed[0], f"tokens/{family}/**/data/*.parquet")
+    crops = {row["sample_id"] for row in tokens if "origins" in row and f"/{name}" in f"/{row['source']}"}
+    rows = read_rows(packed[0], "packs/*/*/data/catalogue-*.parquet")
+    assert {row["reason"] for row in rows if row["sample_id"] in crops} == {"test_copy"}
 
 
 def test_the_webdataset_keeps_the_splits_apart(packed):

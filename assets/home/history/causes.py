@@ -23,7 +23,7 @@ def why_outdated(place: Place) -> str:
     return (
         f"nextscale {place.version} had no such stage"
         if place.is_borrowed
-        else _describe_older_code(place.asset, place.version)
+        else _describe_older_code(place.asset, place.version, is_searched=not place.is_adopted)
     )
 
 
@@ -58,12 +58,16 @@ def why_stale(locator: Locator, asset: JobAsset, partition: str | None, earlier:
     return "; ".join(causes[:_MAX_CAUSES] + more) or "an input was rebuilt"
 
 
-def _describe_older_code(asset: JobAsset, version: str) -> str:
+def _describe_older_code(asset: JobAsset, version: str, is_searched: bool = False) -> str:
+    """Name the fixes since a job version. If `is_searched`, the output is free of the searched faults."""
     if version == adopted_outputs.VERSION:
         made, corrected = f"made by nextscale {version}", list(asset.corrections.values())
     else:
         made = f"made by version {version} of its job, now {asset.version}"
         corrected = [text for since, text in asset.corrections.items() if int(since) > int(version)]
+    corrected = [
+        one for one in corrected if not is_searched or one not in asset.list_searched_faults(version)
+    ]
     return f"{made}; since then: {'; '.join(corrected)}" if corrected else made
 
 

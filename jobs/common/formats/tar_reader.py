@@ -20,6 +20,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.files.checked_tars import END_MARKER, open_checked_tar
 from nextscale.infra.outputs.document import Document, ImageSegment, format_id
+from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.jobs.common.formats.tar_index import (
     INDEX,
     RESTORE,
@@ -276,3 +277,9 @@ def _advise(uri: str) -> str:
     if uri.split("/")[-2:-1] != ["data"] or storage.exists(with_suffix(uri, INDEX)):
         return RESTORE
     return f"Remove the folder {uri.rpartition('/data/')[0]}, then run the recipe again"
+
+
+def iter_documents(folder: str) -> Iterator[Document]:
+    """Yield the documents of a finished output, without reading their media files."""
+    for path in read_manifest(folder).paths(".tar"):
+        yield from CuratedTar(folder, path).iter_documents()

@@ -40,6 +40,8 @@ class ArraySteps:
     resources: Resources = field(default_factory=Resources)
     cache: str | None = None
     """The folder in which the job may keep results for later jobs on the same drop."""
+    device: str | None = None
+    """The device on which torch searches for neighbours in this process, in place of the workers."""
     _numbered: int = field(default=0, init=False)
 
     def compute(
@@ -73,7 +75,7 @@ class ArraySteps:
         self._numbered += not keys
         name = hashlib.sha256(b"".join(keys)).hexdigest()[:32] if keys else self._numbered
         # Raise the version if a step's rows or results change, or an interrupted job would reuse old ones.
-        output = Output(storage.join(self.scratch, f"v5-{name}-{rows}"))
+        output = Output(storage.join(self.scratch, f"v6-{name}-{rows}"))
         units = [Unit(f"{one.start}-{one.stop}", take(one), one.stop - one.start) for one in spans]
         work = partial(_publish_part, function, output)
         receipts = run_units(output, units, work, self.report, self.resources, noun=noun)
@@ -89,7 +91,7 @@ def open_array_steps(spec: JobSpec[Any], report: Reporter) -> Iterator[ArrayStep
     scratch = storage.join(spec.output, "steps")
     resources = Resources(workers=spec.resources.workers, stage=spec.resources.stage)
     cache = spec.cache and spec.partition and storage.join(spec.cache, "drops-1", spec.partition)
-    yield ArraySteps(report, scratch, resources, cache)
+    yield ArraySteps(report, scratch, resources, cache, "cuda" if spec.inference.search_on_gpu else None)
     storage.remove(scratch)
 
 

@@ -1,9 +1,10 @@
 """Find altered copies: images that were mirrored, cropped or framed, which a perceptual hash misses.
 
-The search reads only the stored thumbnails. `copy_candidates.py` proposes a few candidates for each image,
-and `is_altered_copy` aligns the image with each of them. The part that both show must then agree everywhere,
-in colour and in detail. Colour variants, other photos of the same subject and images with another word or
-object in them are therefore not copies. `altered_search.py` has the search of a whole drop.
+The search reads only the stored thumbnails and their embeddings. `copy_candidates.py` proposes a few
+candidates for each image, and `is_altered_copy` aligns the image with each of them. The part that both show
+must then agree everywhere, in colour and in detail. Colour variants, other photos of the same subject and
+images with another word or object in them are therefore not copies. `altered_search.py` has the search of a
+whole drop.
 
 Shapes: H W pixels or cells, N images, D width of an embedding, C bytes of 8x8 colours.
 """
@@ -62,6 +63,11 @@ _MAX_TURN = np.radians(5)
 _RIM = 3
 """The number of pixels that are left out along the overlap's edges, into which a frame's colour bleeds."""
 
+DESCRIPTOR = "descriptor"
+"""The column of the measures with the embedding of the thumbnail, in the type `_STORED`."""
+
+_STORED = np.dtype("<i2")
+
 
 @dataclass(frozen=True)
 class Gallery:
@@ -74,12 +80,18 @@ class Gallery:
         return len(self.thumbnails)
 
     @classmethod
-    def embed(cls, thumbnails: pa.ChunkedArray) -> Gallery:
-        """Decode and embed a column of thumbnails."""
-        gallery = cls(thumbnails, np.empty((len(thumbnails), WIDTH), np.float32))
-        for index in range(len(gallery)):
-            gallery.embeddings_ND[index] = embed_thumbnail(gallery.decode(index))
+    def read(cls, measures: pa.Table) -> Gallery:
+        """Take the thumbnails and their embeddings from a table. Older outputs have no embeddings yet."""
+        gallery = cls(measures["thumbnail"], np.empty((len(measures), WIDTH), np.float32))
+        stored = measures[DESCRIPTOR] if DESCRIPTOR in measures.column_names else pa.nulls(len(measures))
+        for index, one in enumerate(stored):
+            data = one.as_py() or describe_thumbnail(gallery.thumbnails[index].as_py())
+            gallery.embeddings_ND[index] = np.frombuffer(data, _STORED)
         return gallery
+
+    def list_descriptors(self) -> pa.Array:
+        """Return the embeddings as a column."""
+        return pa.array(map(bytes, self.embeddings_ND.astype(_STORED)), pa.binary())
 
     def decode(self, index: int) -> Pixels:
         """Return the RGB pixels of one thumbnail."""
@@ -90,6 +102,11 @@ def decode_thumbnail(data: bytes) -> Pixels:
     """Return the RGB pixels of a stored thumbnail."""
     # Scoring wrote the file, so it needs none of the slower checks for a source's images.
     return np.asarray(cv2.imdecode(np.frombuffer(data, np.uint8), cv2.IMREAD_COLOR_RGB), np.uint8)
+
+
+def describe_thumbnail(data: bytes) -> bytes:
+    """Return the value of the column `DESCRIPTOR` for a thumbnail."""
+    return embed_thumbnail(decode_thumbnail(data)).astype(_STORED).tobytes()
 
 
 def select_searchable(scores: pa.Table) -> list[int]:

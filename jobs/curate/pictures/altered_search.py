@@ -1,4 +1,4 @@
-"""Search a drop for altered copies: exhaustively if it is small, and otherwise with an index.
+"""Search a drop for altered copies, among its own images or among other images.
 
 An image's candidates depend on which earlier images are copies, so images are decided in order. Aligning is
 the slow part. Rehearsals therefore guess its results to collect the pairs that matter, and workers align
@@ -17,7 +17,6 @@ from functools import lru_cache, partial
 import cv2
 import numpy as np
 import numpy.typing as npt
-import pyarrow as pa
 
 from nextscale.infra.system.metering import get_meter
 from nextscale.jobs.common.runtime.array_steps import ArraySteps
@@ -30,12 +29,11 @@ from nextscale.jobs.curate.pictures.altered_copies import (
 )
 from nextscale.jobs.curate.pictures.copy_candidates import (
     METRIC,
-    WIDTH,
     compute_distances,
     has_candidates,
     propose_candidates,
 )
-from nextscale.jobs.curate.pictures.neighbour_index import Ints, NeighbourIndex, Neighbours, is_worth_indexing
+from nextscale.jobs.curate.pictures.neighbour_index import Ints, NeighbourIndex, Neighbours
 from nextscale.jobs.curate.pictures.thumbnail_cache import ThumbnailCache, hash_thumbnail
 
 Pair = tuple[int, int, bool]
@@ -47,27 +45,7 @@ Proposer = Callable[[Ints], Iterable[list[Pair]]]
 The caller fills in that array between two images. It has -1 for an image that is no copy.
 """
 
-_BLOCK = 64
-_STORED = np.dtype("<i2")
 _IS_COPY = b"\1"
-
-
-def embed_gallery(thumbnails: pa.ChunkedArray, steps: ArraySteps) -> Gallery:
-    """Decode and embed the thumbnails of a column that the cache lacks, on workers if there are many."""
-    cache = ThumbnailCache(steps.cache, "embeddings")
-    keys = [hash_thumbnail(one.as_py()) for one in thumbnails]
-    rows = np.flatnonzero([cache.get(key) is None for key in keys])
-    new_keys = [keys[row] for row in rows]
-    # Ray sends only the sliced rows of a table.
-    table = pa.table({"thumbnail": thumbnails if len(rows) == len(keys) else thumbnails.take(rows)})
-    new_MD = steps.compute(_embed, lambda span: table[span], len(rows), "thumbnails", keys=new_keys)
-    for key, embedding_D in zip(new_keys, new_MD, strict=True):
-        cache.put(key, embedding_D.tobytes())
-    cache.save()
-    embeddings_ND = np.empty((len(keys), WIDTH), np.float32)
-    for row, key in enumerate(keys):
-        embeddings_ND[row] = np.frombuffer(cache.get(key) or b"", _STORED)
-    return Gallery(thumbnails, embeddings_ND)
 
 
 def find_originals(images: Gallery, steps: ArraySteps, earlier: Gallery | None = None) -> list[int | None]:
@@ -77,11 +55,11 @@ def find_originals(images: Gallery, steps: ArraySteps, earlier: Gallery | None =
     series of crops therefore links no images that differ.
     """
     originals = images if earlier is None else earlier
-    propose: Proposer = partial(_propose_from_all, images, originals)
-    if is_worth_indexing(len(images)):
-        index = NeighbourIndex(originals.embeddings_ND.astype(np.int16), METRIC, steps)
-        neighbours = index.find_earlier() if earlier is None else index.find(images.embeddings_ND)
-        propose = partial(_propose_from_neighbours, images, originals, neighbours)
+    if not len(images) or not len(originals):
+        return [None] * len(images)
+    index = NeighbourIndex(originals.embeddings_ND.astype(np.int16), METRIC, steps, len(images))
+    neighbours = index.find_earlier() if earlier is None else index.find(images.embeddings_ND)
+    propose: Proposer = partial(_propose, images, originals, neighbours)
     # Across drops, no decision changes the candidates, so they are proposed once.
     fixed = None if earlier is None else list(propose(np.full(len(earlier), -1)))
     cache = ThumbnailCache(steps.cache, "within-drop" if earlier is None else "across-drops")
@@ -90,17 +68,7 @@ def find_originals(images: Gallery, steps: ArraySteps, earlier: Gallery | None =
     return found
 
 
-def _propose_from_all(images: Gallery, originals: Gallery, originals_N: Ints) -> Iterator[list[Pair]]:
-    is_within = originals is images
-    for start in range(0, len(images), _BLOCK):
-        end = start + _BLOCK
-        others_ND = originals.embeddings_ND[: end if is_within else None]
-        for row, all_2N in enumerate(compute_distances(images.embeddings_ND[start:end], others_ND), start):
-            distances_2N = np.where(originals_N[:row] < 0, all_2N[:, :row], np.inf) if is_within else all_2N
-            yield [(row, other, mirrored) for other, mirrored in propose_candidates(distances_2N)]
-
-
-def _propose_from_neighbours(
+def _propose(
     images: Gallery, originals: Gallery, neighbours: Neighbours, originals_N: Ints
 ) -> Iterator[list[Pair]]:
     has_candidates_M = has_candidates(1 - neighbours.cosines_MK)
@@ -186,10 +154,6 @@ class _Search:
     def _read(self, pair: Pair) -> tuple[bytes, bytes, bool]:
         row, other, mirrored = pair
         return self.images.thumbnails[row].as_py(), self.originals.thumbnails[other].as_py(), mirrored
-
-
-def _embed(table: pa.Table) -> npt.NDArray[np.int16]:
-    return Gallery.embed(table["thumbnail"]).embeddings_ND.astype(_STORED)
 
 
 def _align_all(pairs: list[tuple[bytes, bytes, bool]]) -> npt.NDArray[np.bool_]:

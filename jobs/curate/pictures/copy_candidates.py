@@ -10,6 +10,8 @@ length 2 has the query as it is, and the query mirrored.
 
 from __future__ import annotations
 
+from typing import Any
+
 import cv2
 import numpy as np
 import numpy.typing as npt
@@ -59,6 +61,10 @@ _CENTRALITY_P1 = (_X * (1 - _X) * _Y * (1 - _Y))[:, None]
 _REGIONS_PB = _combine_bins(_spread_over_bins(_Y, _REGIONS), _spread_over_bins(_X, _REGIONS))
 _ANGLES_B = np.linspace(0, 2 * np.pi, _DIRECTIONS, endpoint=False, dtype=np.float32)
 _MIRRORED_DIRECTIONS_B = (_DIRECTIONS // 2 - np.arange(_DIRECTIONS)) % _DIRECTIONS
+_MIRRORED_EDGES_B = (
+    np.arange(_COLOUR_BINS, WIDTH).reshape(_REGIONS, _REGIONS, -1)[:, ::-1, _MIRRORED_DIRECTIONS_B].ravel()
+)
+"""The bins of an embedding that hold the edges of the mirror image, in order."""
 
 
 def embed_thumbnail(pixels_HW3: Pixels) -> Singles:
@@ -93,29 +99,28 @@ def _find_content_rows(grey_HW: npt.NDArray[np.int16]) -> slice:
 
 def compute_distances(queries_MD: Singles, others_ND: Singles) -> Singles:
     """Return the cosine distances [M, 2, N] from each query, as it is and mirrored, to other embeddings."""
-    return np.asarray(1 - _multiply(queries_MD, others_ND) / LENGTH**2, np.float32)
+    colours_MN, *edges = _multiply(queries_MD, others_ND)
+    return np.asarray(1 - (np.stack(edges, axis=1) + colours_MN[:, None]) / LENGTH**2, np.float32)
 
 
-def _multiply(queries_MD: Singles, others_ND: Singles) -> Singles:
-    """Return the dot products [M, 2, N], which are exact because the embeddings are small integers."""
-    edges_MB, their_edges_BN = queries_MD[:, _COLOUR_BINS:], others_ND[:, _COLOUR_BINS:].T
-    products_M2N = np.stack([edges_MB @ their_edges_BN, _mirror(edges_MB) @ their_edges_BN], axis=1)
-    products_M2N += (queries_MD[:, :_COLOUR_BINS] @ others_ND[:, :_COLOUR_BINS].T)[:, None]
-    return products_M2N
+def _multiply(queries_MD: Any, others_ND: Any) -> tuple[Any, Any, Any]:
+    """Return the dot products [M, N] of the colours, of the edges, and of the queries' mirrored edges.
+
+    The embeddings may be arrays or tensors. They are small integers, so the products are exact.
+    """
+    edges_BN = others_ND[:, _COLOUR_BINS:].T
+    colours_MN = queries_MD[:, :_COLOUR_BINS] @ others_ND[:, :_COLOUR_BINS].T
+    return colours_MN, queries_MD[:, _COLOUR_BINS:] @ edges_BN, queries_MD[:, _MIRRORED_EDGES_B] @ edges_BN
 
 
-def _mirror(edges_MB: Singles) -> Singles:
-    by_region = edges_MB.reshape(-1, _REGIONS, _REGIONS, _DIRECTIONS)
-    return by_region[:, :, ::-1, _MIRRORED_DIRECTIONS_B].reshape(edges_MB.shape)
-
-
-def _compare_either_way(queries_MD: Singles, others_ND: Singles) -> Singles:
-    return np.asarray(_multiply(queries_MD, others_ND).max(axis=1))
+def _compare_either_way(queries_MD: Any, others_ND: Any) -> Any:
+    colours_MN, edges_MN, mirrored_MN = _multiply(queries_MD, others_ND)
+    return colours_MN + edges_MN.clip(min=mirrored_MN)
 
 
 def _average_with_mirror(embeddings_ND: Singles) -> Singles:
     colours_NB, edges_NB = np.split(embeddings_ND, [_COLOUR_BINS], axis=1)
-    return np.hstack([colours_NB, (edges_NB + _mirror(edges_NB)) / 2])
+    return np.hstack([colours_NB, (edges_NB + embeddings_ND[:, _MIRRORED_EDGES_B]) / 2])
 
 
 METRIC = Metric(_compare_either_way, _average_with_mirror)

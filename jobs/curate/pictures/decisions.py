@@ -14,8 +14,8 @@ import pyarrow as pa
 from nextscale.jobs.common.runtime.array_steps import ArraySteps
 from nextscale.jobs.curate.captions import judge_caption
 from nextscale.jobs.curate.catalogue import exact_duplicates, reject, set_column
-from nextscale.jobs.curate.pictures.altered_copies import select_searchable
-from nextscale.jobs.curate.pictures.altered_search import embed_gallery, find_originals
+from nextscale.jobs.curate.pictures.altered_copies import DESCRIPTOR, Gallery, select_searchable
+from nextscale.jobs.curate.pictures.altered_search import find_originals
 from nextscale.jobs.curate.pictures.duplicates import near_duplicates, select_paired
 from nextscale.jobs.curate.pictures.looks import Looks
 from nextscale.jobs.curate.pictures.rules import RULES
@@ -78,7 +78,7 @@ def reject_altered_copies(decided: pa.Table, captions: Captions | None, steps: A
     """Reject the kept images that are mirrored, cropped or framed copies of another kept image.
 
     Args:
-        decided: the result of `decide`, with the column `thumbnail`.
+        decided: the result of `decide`, with the columns `thumbnail` and `descriptor`.
         captions: the requirements for a usable caption, as in `decide`.
         steps: the job's workers and cache.
     """
@@ -88,7 +88,8 @@ def reject_altered_copies(decided: pa.Table, captions: Captions | None, steps: A
     # A frame adds pixels, so `by_worth` alone would prefer the framed copy.
     margins = decided["frame"].to_numpy() + decided["border"].to_numpy()
     rows.sort(key=lambda row: (not usable[row], margins[row] > 0))
-    gallery = embed_gallery(decided["thumbnail"].take(pa.array(rows, pa.int64())), steps)
+    columns = [name for name in ("thumbnail", DESCRIPTOR) if name in decided.column_names]
+    gallery = Gallery.read(decided.select(columns).take(pa.array(rows, pa.int64())))
     duplicate_of, replacements = decided["duplicate_of"].to_pylist(), {}
     for row, original in zip(rows, find_originals(gallery, steps), strict=True):
         if original is not None:

@@ -1,4 +1,4 @@
-"""Find near duplicates by perceptual hash, and semantic duplicates by embedding similarity.
+"""Find near duplicates by perceptual hash, and compute exact cosines for semantic duplicates.
 
 The caller puts the most useful records first, because the first image of a group is kept. Each image is
 compared only with the kept images before it, so a chain of small changes does not link images that differ.
@@ -6,9 +6,6 @@ compared only with the kept images before it, so a chain of small changes does n
 `looks.py` defines when two images look alike. Candidates come from four 16-bit bands of the hash (multi-index
 hashing, Norouzi et al., arXiv 1307.2982): hashes that differ in at most d bits differ in at most d / 4 bits
 of one band.
-
-`embedding_duplicates` compares all pairs of embeddings, block by block, which takes quadratic time.
-`semantic_search.py` therefore uses it only for small drops.
 
 Shapes: N images, M a subset of the images or a set of queries, D width of an embedding.
 """
@@ -29,9 +26,6 @@ from nextscale.jobs.curate.repeated_keys import find_repeated
 
 BAND_BITS = 16
 BANDS = 4
-
-BLOCK = 1024
-"""The number of embeddings that are compared with the other embeddings at a time."""
 
 SLACK = 1e-4
 """The margin below the similarity threshold within which cosines are still recomputed exactly.
@@ -142,34 +136,6 @@ class HashIndex:
         return np.asarray(rows[near] * len(key_M) + others[near])
 
 
-def embedding_duplicates(
-    vectors_ND: Halves, min_similarity: float, block: int = BLOCK
-) -> list[tuple[int, float] | None]:
-    """Find semantic duplicates among images by the cosine similarity of their embeddings.
-
-    Args:
-        vectors_ND: the embeddings, in order of preference.
-        min_similarity: the cosine at or above which two images count as duplicates.
-        block: the number of images that are compared at a time. It affects only the memory use.
-
-    Returns:
-        For each image, the index of the first kept image that it duplicates and their cosine, or None.
-    """
-    found: list[tuple[int, float] | None] = []
-    kept: list[int] = []
-    for start in range(0, len(vectors_ND), block):
-        rows = list(range(start, min(start + block, len(vectors_ND))))
-        candidates: dict[int, list[int]] = {row: [] for row in rows}
-        for row, other in _near_pairs(vectors_ND, rows, [*kept, *rows], min_similarity - SLACK, block):
-            candidates[row].append(other)
-        for row in rows:
-            earlier = (other for other in candidates[row] if other < row and found[other] is None)
-            pairs = ((other, cosine(vectors_ND[row], vectors_ND[other])) for other in earlier)
-            found.append(next((pair for pair in pairs if pair[1] >= min_similarity), None))
-        kept += [row for row in rows if found[row] is None]
-    return found
-
-
 def cosine(one_D: Halves, other_D: Halves) -> float:
     """Return the cosine similarity of two half-precision vectors, with the same result on every machine.
 
@@ -178,20 +144,6 @@ def cosine(one_D: Halves, other_D: Halves) -> float:
     one, other = one_D.astype(np.float64), other_D.astype(np.float64)
     lengths = math.fsum(one * one) * math.fsum(other * other)
     return math.fsum(one * other) / math.sqrt(lengths) if lengths else 0.0
-
-
-def _near_pairs(
-    vectors_ND: Halves, rows: list[int], others: list[int], limit: float, block: int
-) -> Iterator[tuple[int, int]]:
-    """Yield the pairs (row, other) whose single-precision cosine is at least `limit`.
-
-    The matches of each row come in the order of `others`.
-    """
-    block_MD = _unit(vectors_ND[rows])
-    for start in range(0, len(others), block):
-        part = others[start : start + block]
-        near = np.argwhere(block_MD @ _unit(vectors_ND[part]).T >= limit)
-        yield from ((rows[row], part[other]) for row, other in near.tolist())
 
 
 def _unit(vectors_MD: Halves) -> Singles:

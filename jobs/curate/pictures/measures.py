@@ -28,6 +28,7 @@ from nextscale.jobs.common.media.portable import _LOSSLESS
 from nextscale.jobs.common.media.previews import refuse_preview
 from nextscale.jobs.common.runtime.earlier import Earlier, Row, earlier_rows, key_of
 from nextscale.jobs.curate.originals import UNPADDED_BOX
+from nextscale.jobs.curate.pictures.altered_copies import DESCRIPTOR, describe_thumbnail
 from nextscale.jobs.curate.pictures.frames import border_share, frame_share, subject_box
 from nextscale.jobs.curate.pictures.looks import COLOUR_SIDE as COLOUR_SIDE
 from nextscale.jobs.curate.pictures.looks import LUMINANCE_SIDE as LUMINANCE_SIDE
@@ -81,11 +82,15 @@ SCORES_SCHEMA = pa.schema(
         ("colours", pa.binary()),  # 8x8 cells, RGB bytes
         ("luminance", pa.binary()),  # 32x32 cells, a byte each
         ("thumbnail", pa.binary()),  # a small JPEG
+        (DESCRIPTOR, pa.binary()),  # the thumbnail's embedding, see `copy_candidates.py`
     ]
 )
 """The schema of the image measures, one row per record. `reason` comes from the source or from decoding."""
 
-HIDDEN = ("colours", "luminance", "thumbnail")
+THUMBNAIL_COLUMNS = ("thumbnail", DESCRIPTOR)
+"""The columns that only the search for altered copies and the previews read."""
+
+HIDDEN = ("colours", "luminance", *THUMBNAIL_COLUMNS)
 """The columns that are stored only in the per-shard tables, because they are too large for the catalogue."""
 
 
@@ -109,6 +114,7 @@ def measure(picture: Image.Image) -> dict[str, Any]:
         "frame": frame_share(pixels_hwc),
         **_sign_pixels(pixels_hwc, grey_hw),
         "thumbnail": thumbnail,
+        DESCRIPTOR: describe_thumbnail(thumbnail),
     }
 
 
@@ -230,7 +236,7 @@ def score_row(
     if box := found.get(UNPADDED_BOX.name):
         # Later stages reuse results by id, so the id must differ from that of the image with its padding.
         row |= {"sample_id": sample_id(FAMILY, [*content, str(list(box)).encode()]), UNPADDED_BOX.name: box}
-    return {name: found[name] for name in SCORES_SCHEMA.names if name not in row} | row
+    return {name: found.get(name) for name in SCORES_SCHEMA.names if name not in row} | row
 
 
 def _measure_file(data: bytes, original_size: tuple[float, float] | None, max_pixels: int) -> Row:

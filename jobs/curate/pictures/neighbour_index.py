@@ -1,5 +1,6 @@
-"""Find the nearest neighbours of many embeddings with an inverted file index.
+"""Find the nearest neighbours of embeddings, for altered copies, semantic duplicates and subjects.
 
+A small search has a single cell, so it is exhaustive. A larger search uses an inverted file index:
 k-means divides the embeddings into *cells*, and a query is compared only with the members of its nearest
 cells. Cells are taken until they have `COMPARED` members, so a query costs as much in a drop of any size.
 
@@ -9,7 +10,10 @@ Such a drop's regions and cells are chosen by the embeddings' principal componen
 The members of the cells are still compared in all dimensions.
 
 Embeddings are vectors of integers with a length of about `LENGTH`. Their products are exact in single
-precision, and ties go to the lower row. No result therefore depends on threads, workers or the machine.
+precision, and ties go to the lower row. No result therefore depends on threads, workers or the device.
+
+The comparisons are written once, for NumPy and for torch. A CPU uses NumPy, because importing torch takes
+longer than most searches.
 
 Shapes: N indexed embeddings, M queries, D their width, A principal axes, C cells, R regions,
 S shortlisted cells, P probed cells, K neighbours.
@@ -20,6 +24,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from functools import partial
+from importlib import import_module
 from typing import Any
 
 import numpy as np
@@ -35,7 +40,7 @@ Vectors = npt.NDArray[Any]
 LENGTH = 2048
 
 MAX_EXHAUSTIVE = 4096
-"""The largest number of queries that are compared with all embeddings. An index would save no time."""
+"""The number of queries or embeddings up to which all pairs are compared. Cells would save no time."""
 
 CELL_SIZE, PROBES, NEIGHBOURS = 256, 32, 16
 """The mean size of a cell, the most cells that a query searches, and the neighbours that it returns."""
@@ -54,17 +59,24 @@ _MAX_UNITS = 32
 
 _SAMPLES_PER_CELL, _ITERATIONS = 32, 4
 _SAMPLES_FOR_AXES = 4096
-_BLOCK = 128
+_BLOCK, _DEVICE_BLOCK = 128, 4096
 _ROW_MASK = (1 << 32) - 1
 _NO_NEIGHBOUR = np.iinfo(np.int64).max
+
+
+def _multiply(queries_MD: Any, others_ND: Any) -> Any:
+    return queries_MD @ others_ND.T
 
 
 @dataclass(frozen=True)
 class Metric:
     """A similarity of embeddings."""
 
-    compare: Callable[[Singles, Singles], Singles] = np.inner
-    """A function from queries [M, D] and embeddings [N, D] to integer similarities [M, N]."""
+    compare: Callable[[Any, Any], Any] = _multiply
+    """A function from queries [M, D] and embeddings [N, D] to integer similarities [M, N].
+
+    It must accept both arrays and tensors.
+    """
     symmetrise: Callable[[Singles], Singles] = np.asarray
     """A function that averages embeddings [N, D] over the changes that `compare` ignores."""
 
@@ -86,22 +98,32 @@ class Neighbours:
 
 
 class NeighbourIndex:
-    """An index of one or more embeddings, which workers build and search."""
+    """An index of one or more embeddings, which workers build and search.
 
-    def __init__(self, vectors_ND: Vectors, metric: Metric, steps: ArraySteps) -> None:
+    Args:
+        queries: the number of embeddings that `find` will get, if it is known to be small.
+    """
+
+    def __init__(
+        self, vectors_ND: Vectors, metric: Metric, steps: ArraySteps, queries: int | None = None
+    ) -> None:
         self._vectors_ND, self._metric, self._steps = vectors_ND, metric, steps
-        self._axes_AD = _fit_axes(vectors_ND, metric) if len(vectors_ND) > SHORTLIST * CELL_SIZE else None
-        self._cells = _fit_cells(vectors_ND, metric, self._axes_AD)
+        self._axes_AD: Singles | None = None
+        self._cells: _Cells | None = None
+        if min(len(vectors_ND), queries or len(vectors_ND)) > MAX_EXHAUSTIVE:
+            self._axes_AD = _fit_axes(vectors_ND, metric) if len(vectors_ND) > SHORTLIST * CELL_SIZE else None
+            self._cells = _fit_cells(vectors_ND, metric, self._axes_AD)
         self._regions_N, cells_NP = self._probe(vectors_ND)
-        self._members = {cell: rows[:COMPARED] for cell, rows in _group(cells_NP[:, 0])}
-        self._sizes_C = np.bincount(cells_NP[:, 0], minlength=len(self._cells.centres_CD)).astype(np.int32)
+        cells, largest = (len(self._cells.centres_CD), COMPARED) if self._cells else (1, None)
+        self._members = {cell: rows[:largest] for cell, rows in _group(cells_NP[:, 0])}
+        self._sizes_C = np.bincount(cells_NP[:, 0], minlength=cells).astype(np.int32)
         self._probes_NP = self._limit(cells_NP)
 
     def find_earlier(self) -> Neighbours:
         """Find the neighbours of each indexed embedding among the embeddings before it."""
         ends_N = np.arange(len(self._vectors_ND))
         # A unit whose queries are all early rows can skip the later members of each cell.
-        groups_N = ends_N * 4 // len(ends_N) * len(self._cells.regions_RD) + self._regions_N
+        groups_N = ends_N * 4 // len(ends_N) * (self._regions_N.max() + 1) + self._regions_N
         return self._search(self._vectors_ND, groups_N, self._probes_NP, ends_N, NEIGHBOURS)
 
     def find_own(self, count: int) -> Neighbours:
@@ -122,6 +144,8 @@ class NeighbourIndex:
 
     def _probe(self, queries_MD: Vectors) -> tuple[Ints, Ints]:
         """Return each query's region [M] and its nearest cells [M, P]."""
+        if self._cells is None:
+            return np.zeros(len(queries_MD), np.int64), np.zeros((len(queries_MD), 1), np.int64)
         if self._axes_AD is not None:
             queries_MD = _project(queries_MD, self._axes_AD)
         regions_M = self._cells.find_regions(queries_MD)
@@ -140,7 +164,10 @@ class NeighbourIndex:
         self, queries_MD: Vectors, groups_M: Ints, probes_MP: Ints, ends_M: Ints, count: int
     ) -> Neighbours:
         search = partial(_search_cells, self._vectors_ND, self._members, self._metric, count)
-        keys_MK = self._compute(search, (queries_MD, probes_MP, ends_M), groups_M, "images looked up")
+        if self._steps.device:
+            keys_MK = search((queries_MD, probes_MP, ends_M), self._steps.device)
+        else:
+            keys_MK = self._compute(search, (queries_MD, probes_MP, ends_M), groups_M, "images looked up")
         rows_MK = np.where(keys_MK == _NO_NEIGHBOUR, -1, keys_MK & _ROW_MASK)
         return Neighbours(rows_MK, np.asarray(-(keys_MK >> 32) / LENGTH**2, np.float32))
 
@@ -193,13 +220,8 @@ def quantise(vectors_ND: Vectors) -> Vectors:
     return integers_ND
 
 
-def is_worth_indexing(queries: int) -> bool:
-    """Return whether a search for this many images uses the index."""
-    return queries > MAX_EXHAUSTIVE
-
-
-def _list_blocks(rows: int) -> list[slice]:
-    return [slice(start, start + _BLOCK) for start in range(0, rows, _BLOCK)]
+def _list_blocks(rows: int, size: int = _BLOCK) -> list[slice]:
+    return [slice(start, start + size) for start in range(0, rows, size)]
 
 
 def _fit_axes(vectors_ND: Vectors, metric: Metric) -> Singles:
@@ -254,9 +276,7 @@ def _find_nearest(centres_CD: Singles, count: int, queries_MD: Vectors) -> Ints:
         if count == 1:
             cells_MP[block, 0] = scores_MC.argmax(axis=1)
         else:
-            keys_MC = _to_keys(scores_MC, cells_C)
-            keys_MC.partition(count - 1)
-            cells_MP[block] = np.sort(keys_MC[:, :count]) & _ROW_MASK
+            cells_MP[block] = _select_smallest(np, _to_keys(np, scores_MC, cells_C), count) & _ROW_MASK
     return cells_MP
 
 
@@ -266,40 +286,57 @@ def _search_cells(
     metric: Metric,
     count: int,
     part: tuple[Vectors, Ints, Ints],
+    device: str | None = None,
 ) -> Ints:
     """Return the sorted keys [M, K] of the neighbours of some queries.
 
-    `part` has the queries, their cells, and the row before which each query's neighbours must lie.
+    Args:
+        part: the queries, their cells, and the row before which each query's neighbours must lie.
+        device: the device on which torch compares the embeddings, or None for NumPy.
     """
-    queries_MD, probes_MP, ends_M = part[0].astype(np.float32), part[1], part[2]
-    best_MK, end = np.full((len(queries_MD), count), _NO_NEIGHBOUR), ends_M.max()
+    xp: Any = import_module("torch") if device else np
+    put = partial(xp.tensor, device=device) if device else np.asarray
+    probes_MP, end = part[1], part[2].max(initial=0)
+    all_ND, queries_MD, ends_M = put(vectors_ND), xp.asarray(put(part[0]), dtype=xp.float32), put(part[2])
+    best_MK = put(np.full((len(queries_MD), count), _NO_NEIGHBOUR))
     # A query's nearest cell has most of its neighbours, so few members of its other cells need a key.
     for cells_MP in (probes_MP[:, :1], probes_MP[:, 1:]):
         for cell, positions in _group(cells_MP.ravel()) if cells_MP.size else ():
             if cell not in members:
                 continue
-            rows = members[cell][: np.searchsorted(members[cell], end)]
-            others_ND = vectors_ND[rows].astype(np.float32)
-            for block in _list_blocks(len(positions) if len(rows) else 0):
-                some = positions[block] // cells_MP.shape[1]
+            rows = put(members[cell][: np.searchsorted(members[cell], end)])
+            others_ND = xp.asarray(all_ND[rows], dtype=xp.float32)
+            for block in _list_blocks(
+                len(positions) if len(rows) else 0, _DEVICE_BLOCK if device else _BLOCK
+            ):
+                some = put(positions[block] // cells_MP.shape[1])
                 similarities_MN = metric.compare(queries_MD[some], others_ND)
-                _update_best(best_MK, some, similarities_MN, rows, ends_M[some])
-    return best_MK
+                _update_best(xp, best_MK, some, similarities_MN, rows, ends_M[some])
+    return np.asarray(best_MK.cpu() if device else best_MK)
 
 
-def _update_best(best_MK: Ints, some: Ints, similarities_MN: Singles, rows_N: Ints, ends_M: Ints) -> None:
-    """Merge the earlier members of a cell into the sorted keys of some queries' neighbours, in place."""
-    count = best_MK.shape[1]
-    improved = np.flatnonzero(similarities_MN.max(axis=1) >= -(best_MK[some, -1] >> 32))
-    keys_MN = _to_keys(similarities_MN[improved], rows_N)
+def _update_best(xp: Any, best_MK: Any, some: Any, similarities_MN: Any, rows_N: Any, ends_M: Any) -> None:
+    """Merge the earlier members of a cell into the sorted keys of some queries' neighbours, in place.
+
+    `xp` is the module of the arrays: NumPy or torch.
+    """
+    (improved,) = xp.where(xp.amax(similarities_MN, 1) >= -(best_MK[some, -1] >> 32))
+    keys_MN = _to_keys(xp, similarities_MN[improved], rows_N)
     keys_MN[rows_N >= ends_M[improved, None]] = _NO_NEIGHBOUR
-    keys_MN = np.partition(np.hstack([best_MK[some[improved]], keys_MN]), count - 1)
-    best_MK[some[improved]] = np.sort(keys_MN[:, :count])
+    keys_MN = xp.hstack([best_MK[some[improved]], keys_MN])
+    best_MK[some[improved]] = _select_smallest(xp, keys_MN, best_MK.shape[1])
 
 
-def _to_keys(similarities_MN: Singles, rows_N: Ints) -> Ints:
+def _select_smallest(xp: Any, keys_MN: Any, count: int) -> Any:
+    """Return the `count` smallest keys of each row, in ascending order."""
+    if xp is np:
+        return np.sort(np.partition(keys_MN, count - 1)[:, :count])
+    return keys_MN.topk(count, largest=False).values
+
+
+def _to_keys(xp: Any, similarities_MN: Any, rows_N: Any) -> Any:
     """Pack similarities and rows into distinct integers, of which the smallest is the most similar."""
-    keys_MN = similarities_MN.astype(np.int64)
+    keys_MN = xp.asarray(similarities_MN, dtype=xp.int64)
     keys_MN *= -(1 << 32)
     keys_MN += rows_N
     return keys_MN

@@ -1,4 +1,4 @@
-"""Search a drop for semantic duplicates: exhaustively if it is small, and otherwise with an index on workers.
+"""Search a drop for semantic duplicates, by the cosine similarity of the images' embeddings.
 
 Shapes: N images, M some of the images, K neighbours, D width of an embedding.
 """
@@ -16,13 +16,11 @@ from nextscale.jobs.curate.pictures.duplicates import (
     Ints,
     _unit,
     cosine,
-    embedding_duplicates,
 )
 from nextscale.jobs.curate.pictures.neighbour_index import (
     LENGTH,
     Metric,
     NeighbourIndex,
-    is_worth_indexing,
     quantise,
 )
 
@@ -34,10 +32,10 @@ def find_semantic_duplicates(
 ) -> list[Match | None]:
     """Return, for each image, the row of an earlier kept image that it duplicates and their cosine, or None.
 
-    The index may miss a pair, but every returned cosine is exact and at least `min_similarity`.
+    A large drop's search may miss a pair, but every cosine is exact and at least `min_similarity`.
     """
-    if not is_worth_indexing(len(vectors_ND)):
-        return embedding_duplicates(vectors_ND, min_similarity)
+    if not len(vectors_ND):
+        return []
     index = NeighbourIndex(quantise(vectors_ND), Metric(), steps)
     neighbours = index.find_earlier()
     # Rounding moves each of two embeddings by at most half a step in each dimension.
@@ -45,11 +43,9 @@ def find_semantic_duplicates(
     found: list[Match | None] = [None] * len(vectors_ND)
     originals_N = np.full(len(vectors_ND), -1)
     for row in np.flatnonzero(is_near_NK[:, 0]).tolist():
-        match = _find_first(vectors_ND, row, neighbours.list_kept(row, originals_N), min_similarity)
-        if match is None and is_near_NK[row, -1]:  # Rejected neighbours may hide a kept image.
-            others_M = index.list_compared(row)
-            match = _find_first(vectors_ND, row, others_M[originals_N[others_M] < 0], min_similarity)
-        if match:
+        # If all neighbours are near, an earlier kept image may be near too.
+        others_M = index.list_compared(row) if is_near_NK[row, -1] else neighbours.list_kept(row, originals_N)
+        if match := _find_first(vectors_ND, row, others_M[originals_N[others_M] < 0], min_similarity):
             found[row], originals_N[row] = match, match[0]
     return found
 

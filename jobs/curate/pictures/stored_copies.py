@@ -9,6 +9,7 @@ Shapes: M images to find copies of, N other images. An axis of length 2 is an im
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Sequence
+from functools import partial
 
 import numpy as np
 import numpy.typing as npt
@@ -18,6 +19,7 @@ import pyarrow.compute as pc
 from nextscale.infra.outputs.large_tables import convert_to_matrix
 from nextscale.infra.outputs.manifest import read_table
 from nextscale.jobs.curate.pictures.altered_copies import (
+    DESCRIPTOR,
     Gallery,
     enlarge_thumbnail,
     is_altered_copy,
@@ -32,7 +34,10 @@ MAX_DISTANCE, MAX_CANDIDATES = 0.05, 32
 _MAX_COLOUR_SHIFT = 40
 """The largest difference (0..255) in the mean colour of two copies' middles. Other images are not decoded."""
 
-_COLUMNS = ["sample_id", "entropy", "colours", "thumbnail"]
+_COLUMNS = ["sample_id", "entropy", "colours", "thumbnail", DESCRIPTOR]
+
+_concatenate = partial(pa.concat_tables, promote_options="default")
+"""A function that joins tables of which the older ones have no descriptors."""
 
 
 def find_altered_copies(uris: Sequence[str], ids: Collection[int]) -> set[int]:
@@ -46,11 +51,11 @@ def find_altered_copies(uris: Sequence[str], ids: Collection[int]) -> set[int]:
     own = [table.filter(pc.is_in(table["sample_id"], wanted)) for table in _read_images(uris)]
     if not any(own):
         return set()
-    images = pa.concat_tables(own)
-    queries, colours_M3 = Gallery.embed(images["thumbnail"]), _average_middles(images)
-    near = pa.concat_tables(_select_near(table, queries, colours_M3) for table in _read_images(uris))
+    images = _concatenate(own)
+    queries, colours_M3 = Gallery.read(images), _average_middles(images)
+    near = _concatenate(_select_near(table, queries, colours_M3) for table in _read_images(uris))
     near = near.filter(pc.invert(pc.is_in(near["sample_id"], wanted)))
-    others, found = Gallery.embed(near["thumbnail"]), set[int]()
+    others, found = Gallery.read(near), set[int]()
     for query in range(len(queries)):
         distances_2N = compute_distances(queries.embeddings_ND[query, None], others.embeddings_ND)[0]
         for other, mirrored in list_nearest(distances_2N, MAX_DISTANCE, MAX_CANDIDATES):
@@ -75,7 +80,7 @@ def _select_near(images: pa.Table, queries: Gallery, colours_M3: npt.NDArray[np.
     """Return the rows of the images whose colours and embedding are near those of any query."""
     shifts_MN = np.abs(colours_M3[:, None] - _average_middles(images)).max(axis=2)
     images = images.filter(shifts_MN.min(axis=0) <= _MAX_COLOUR_SHIFT)
-    distances_M2N = compute_distances(queries.embeddings_ND, Gallery.embed(images["thumbnail"]).embeddings_ND)
+    distances_M2N = compute_distances(queries.embeddings_ND, Gallery.read(images).embeddings_ND)
     return images.filter(distances_M2N.min(axis=(0, 1)) <= MAX_DISTANCE)
 
 

@@ -1,8 +1,7 @@
-"""Keep the embeddings and alignments of a drop's thumbnails for the drop's next run.
+"""Keep the results of a drop's alignments for the drop's next run.
 
-The search for altered copies sees the whole drop again when one image or one threshold has changed. Nearly
-all of its time goes to two pure functions of thumbnails. Their results are kept here, by the hashes of the
-thumbnails.
+The search for altered copies sees the whole drop again when one image or one threshold has changed. Most of
+its time goes to aligning pairs of thumbnails. The results are kept here, by the hashes of the thumbnails.
 """
 
 from __future__ import annotations
@@ -19,7 +18,7 @@ from nextscale.infra.files.caches import read_entry, write_entry
 from nextscale.infra.outputs.manifest import table_bytes
 
 _VERSION = f"1 {cv2.__version__} {np.__version__}\n".encode()
-"""Raise the number if `embed_thumbnail` or `is_altered_copy` changes. A library's results may change too."""
+"""Raise the number if `is_altered_copy` changes. A library's results may change too."""
 
 
 def hash_thumbnail(data: bytes) -> bytes:

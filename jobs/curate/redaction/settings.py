@@ -35,12 +35,13 @@ class Redaction(Section):
     regions: Regions = REGIONS
     """Countries (ISO 3166) whose phone numbers are also recognised without a calling code."""
     rewrite: bool = True
-    """Whether documents that were finished without redaction become stale. An upgrade sets it to false in a
-    home that began without redaction. That counts only with `phone: null` and the other keys' defaults."""
+    """Whether all documents that were finished without redaction become stale, and not only the outputs that
+    have an address. An upgrade sets it to false in a home that began without redaction. That counts only with
+    `phone: null` and the other keys' defaults."""
 
     @property
     def spares_outputs(self) -> bool:
-        """Whether only new documents are redacted, so that the section enters no fingerprint."""
+        """Whether the section enters no fingerprint, so that finished outputs without addresses stay."""
         return self == Redaction(phone=None, rewrite=False)
 
 

@@ -18,7 +18,7 @@ from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import in_order, kept_rows, reject, set_column
 from nextscale.jobs.curate.originals import UNPADDED_BOX
 from nextscale.jobs.curate.pictures.decisions import decide
-from nextscale.jobs.curate.pictures.measures import HIDDEN
+from nextscale.jobs.curate.pictures.measures import HIDDEN, THUMBNAIL_COLUMNS
 from nextscale.jobs.curate.pictures.settings import Captions
 from nextscale.jobs.curate.scores.join import with_scores
 from nextscale.jobs.curate.stages import publish_decided, read_scores
@@ -31,7 +31,7 @@ from nextscale.jobs.curate.subject.show import show_grouped
 def run(spec: JobSpec[GroupSettings], report: Reporter) -> Manifest:
     """Filter and deduplicate the drop's images group by group, and publish the catalogue."""
     folder = only_input(spec, "subject/scored")
-    scores = with_scores(read_scores(folder, SCHEMA.append(UNPADDED_BOX), ("thumbnail",)), spec)
+    scores = with_scores(read_scores(folder, SCHEMA.append(UNPADDED_BOX), THUMBNAIL_COLUMNS), spec)
     catalogue = in_order(decide_groups(scores, spec.settings), HIDDEN)
     show_grouped(Output(spec.output), report, catalogue, folder)
     sizes = Counter(kept_rows(catalogue)["group"].to_pylist())

@@ -18,8 +18,10 @@ import numpy as np
 import numpy.typing as npt
 from scipy import sparse
 
-from nextscale.jobs.curate.subject.neighbours import Floats, Ints, find_neighbours
+from nextscale.jobs.common.runtime.array_steps import ArraySteps
+from nextscale.jobs.curate.pictures.neighbour_index import Ints, Metric, NeighbourIndex, quantise
 
+Floats = npt.NDArray[np.float64]
 Bools = npt.NDArray[np.bool_]
 Embeddings = npt.NDArray[np.floating[Any]]
 
@@ -81,6 +83,20 @@ def propose_near_pairs(embeddings_GD: Embeddings, count: int, max_similarity: fl
     )
     copies_2P = np.array(copies, np.int64).reshape(-1, 2).T
     return np.hstack([rows[pairs_2P], copies_2P]), np.pad(standout_P, (0, len(copies)))
+
+
+def find_neighbours(embeddings_GD: Embeddings, count: int) -> tuple[Ints, Floats]:
+    """Return the indices [G, K] and cosines [G, K] of each image's nearest other images, nearest first.
+
+    K is `count`, or G - 1 if that is less. Of equally near images, the earlier comes first.
+    """
+    count = min(count, len(embeddings_GD) - 1)
+    found = NeighbourIndex(quantise(embeddings_GD), Metric(), ArraySteps()).find_own(count + 1)
+    is_own_GK = found.rows_MK == np.arange(len(embeddings_GD))[:, None]
+    others_GK = np.argsort(is_own_GK, axis=1, kind="stable")[:, :count]
+    rows_GK, cosines_GK = (np.take_along_axis(one, others_GK, 1) for one in (found.rows_MK, found.cosines_MK))
+    # An outlier's cells may have too few members. Its nearest neighbour then fills the gaps.
+    return np.where(rows_GK < 0, rows_GK[:, :1], rows_GK), cosines_GK.clip(min=-1).astype(np.float64)
 
 
 def _find_originals(neighbours_GK: Ints, is_copy_GK: Bools) -> dict[int, int]:

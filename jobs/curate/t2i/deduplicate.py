@@ -6,7 +6,8 @@ because of a later drop. Each drop stores the visual signatures ("looks") of its
 time and memory depend on the size of a drop, and hardly on the number of drops. `recent_thumbnails.py`
 adds an optional search for mirrored, cropped and framed copies.
 
-The stage also rejects the copies of the drop's own test images. Packing and exports leave out the others.
+The stage also rejects the copies of the drop's own test images. Packing and exports leave out the copies of
+other drops' test images, whichever drop came first.
 """
 
 from __future__ import annotations
@@ -23,10 +24,8 @@ from nextscale.infra.outputs.document import format_id
 from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, read_manifest
 from nextscale.infra.outputs.splits import REASONS, TEST, TEST_COPY
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.common.runtime.array_steps import ArraySteps, open_array_steps
-from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue, read_parts, reject, set_column
-from nextscale.jobs.curate.pictures.altered_copies import Gallery, select_searchable
-from nextscale.jobs.curate.pictures.altered_search import find_originals
+from nextscale.jobs.common.runtime.array_steps import open_array_steps
+from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue, reject, set_column
 from nextscale.jobs.curate.pictures.decisions import with_usable_caption
 from nextscale.jobs.curate.pictures.duplicates import HashIndex
 from nextscale.jobs.curate.pictures.embeddings import read_embeddings
@@ -35,7 +34,7 @@ from nextscale.jobs.curate.pictures.measures import COLOUR_SIDE, LUMINANCE_SIDE,
 from nextscale.jobs.curate.pictures.settings import Duplicates
 from nextscale.jobs.curate.pictures.thresholds import encoder_figures, with_thresholds
 from nextscale.jobs.curate.split_copies import find_split_copies
-from nextscale.jobs.curate.stages import SUFFIX, publish_decided, read_scores
+from nextscale.jobs.curate.stages import publish_decided, read_scores
 from nextscale.jobs.curate.t2i.index.earlier import LOOKS, names_in, open_earlier
 from nextscale.jobs.curate.t2i.index.hashes import HashSearch
 from nextscale.jobs.curate.t2i.recent_thumbnails import DropThumbnails
@@ -50,8 +49,6 @@ Found = dict[int, tuple[int, str]]
 """A map from an image's row to the sample id of its copy in an earlier drop, and that drop's name."""
 
 _SIGNATURES = pa.schema(map(SCORES_SCHEMA.field, ("sample_id", "source", "reason", *COLUMNS)))
-
-_THUMBNAILS = pa.schema(map(SCORES_SCHEMA.field, ("source", "reason", "entropy", "thumbnail")))
 
 _ROW = np.dtype(
     [
@@ -84,11 +81,11 @@ def run(spec: JobSpec[DeduplicateSettings], report: Reporter) -> Manifest:
         looks, more = embedded.added_to(looks), (embedded.publish_centre(output),)
         catalogue = set_column(catalogue, "similarity", [*map(cosines.get, range(len(looks)))], pa.float64())
     with open_array_steps(spec, report) as steps:
-        thumbnails = DropThumbnails.embed(scores, steps) if wanted.altered_copies else None
+        thumbnails = DropThumbnails.read(scores) if wanted.altered_copies else None
         if thumbnails:
             found |= thumbnails.find_in(earlier, steps, found)
     has_tests = REASONS[TEST] in read_manifest(scored).counts.rejected
-    tests = _find_test_copies(scored, catalogue["source"]) if has_tests else {}
+    tests = find_split_copies([scored], TEST) if has_tests else {}
     catalogue = _reject_copies(catalogue, found, cosines, tests)
     if found:
         show_decided(output, report, catalogue, scored)
@@ -99,21 +96,6 @@ def run(spec: JobSpec[DeduplicateSettings], report: Reporter) -> Manifest:
         more += (thumbnails.publish(output, useful),)
     files = (output.publish_table(LOOKS, looks.filter(useful), GROUP_ROWS), *more)
     return publish_decided(spec, report, catalogue, folder, figures, "images", files)
-
-
-def _find_test_copies(scored: str, kept: pa.ChunkedArray) -> dict[str, str]:
-    """Map the name of each copy of a drop's test image, even a cropped one, to that image's name."""
-    files = [one for one in read_manifest(scored).files if one.path.endswith(SUFFIX)]
-    rows = read_parts(scored, files, _THUMBNAILS)
-    rows = rows.take(pa.array(select_searchable(rows), pa.int64()))
-    tests = rows.filter(pc.equal(rows["reason"], REASONS[TEST]))
-    own = rows.filter(pc.is_in(rows["source"], kept.combine_chunks()))
-    found = dict[str, str]()
-    if len(tests) and len(own):
-        images, originals = (Gallery.embed(one["thumbnail"]) for one in (own, tests))
-        pairs = zip(own["source"].to_pylist(), find_originals(images, ArraySteps(), originals), strict=True)
-        found = {name: tests["source"][at].as_py() for name, at in pairs if at is not None}
-    return found | find_split_copies([scored], TEST)
 
 
 def _reject_copies(

@@ -16,26 +16,28 @@ from nextscale.jobs.common.runtime.array_steps import open_array_steps
 from nextscale.jobs.curate.catalogue import in_order, kept_rows
 from nextscale.jobs.curate.originals import UNPADDED_BOX
 from nextscale.jobs.curate.pictures.decisions import decide, reject_altered_copies
-from nextscale.jobs.curate.pictures.measures import HIDDEN, SCORES_SCHEMA
+from nextscale.jobs.curate.pictures.measures import HIDDEN, SCORES_SCHEMA, THUMBNAIL_COLUMNS
 from nextscale.jobs.curate.scores.join import with_scores
 from nextscale.jobs.curate.stages import publish_decided, read_scores
 from nextscale.jobs.curate.t2i.score import score_quantiles
 from nextscale.jobs.curate.t2i.settings import FilterSettings
 from nextscale.jobs.curate.t2i.show import show_filtered
 
-_THUMBNAILS = pa.schema(map(SCORES_SCHEMA.field, ("source", "reason", "thumbnail")))
+_THUMBNAILS = pa.schema(map(SCORES_SCHEMA.field, ("source", "reason", *THUMBNAIL_COLUMNS)))
 
 
 def run(spec: JobSpec[FilterSettings], report: Reporter) -> Manifest:
     """Filter and deduplicate the drop's images, and publish the catalogue and contact sheets."""
     folder, wanted = only_input(spec, "t2i/scored"), spec.settings
     # The large columns are in memory only during the step that uses them.
-    catalogue = with_scores(read_scores(folder, SCORES_SCHEMA.append(UNPADDED_BOX), ("thumbnail",)), spec)
+    catalogue = with_scores(read_scores(folder, SCORES_SCHEMA.append(UNPADDED_BOX), THUMBNAIL_COLUMNS), spec)
     catalogue = in_order(
         decide(catalogue, wanted.filters, wanted.duplicates, wanted.captions, wanted.scores), HIDDEN
     )
     if wanted.altered_copies:
-        catalogue = catalogue.append_column("thumbnail", read_scores(folder, _THUMBNAILS)["thumbnail"])
+        stored = read_scores(folder, _THUMBNAILS)
+        for name in (one for one in THUMBNAIL_COLUMNS if one in stored.column_names):
+            catalogue = catalogue.append_column(name, stored[name])
         with open_array_steps(spec, report) as steps:
             catalogue = in_order(reject_altered_copies(catalogue, wanted.captions, steps), HIDDEN)
     show_filtered(Output(spec.output), report, catalogue, folder, sorted(wanted.scores))

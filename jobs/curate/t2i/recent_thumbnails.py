@@ -3,8 +3,6 @@
 With `altered_copies: across_drops`, `t2i/deduplicated` stores the thumbnail and its embedding for each kept
 image in `data/thumbnails.parquet`. A drop is compared with the latest `MAX_IMAGES` of these images,
 which bounds its time and memory.
-
-Shapes: N images, D width of an embedding.
 """
 
 from __future__ import annotations
@@ -16,19 +14,15 @@ import numpy as np
 import pyarrow as pa
 
 from nextscale.infra.files import storage
-from nextscale.infra.outputs.large_tables import convert_to_matrix
 from nextscale.infra.outputs.manifest import FileEntry, Output, read_manifest, read_table
 from nextscale.jobs.common.runtime.array_steps import ArraySteps
-from nextscale.jobs.curate.pictures.altered_copies import Gallery, select_searchable
-from nextscale.jobs.curate.pictures.altered_search import embed_gallery, find_originals
-from nextscale.jobs.curate.pictures.copy_candidates import WIDTH
+from nextscale.jobs.curate.pictures.altered_copies import DESCRIPTOR, Gallery, select_searchable
+from nextscale.jobs.curate.pictures.altered_search import find_originals
 
 THUMBNAILS = "data/thumbnails.parquet"
 
 MAX_IMAGES = 1 << 16
 """The number of earlier drops' images that a drop is compared with. They take about 400 MB."""
-
-_STORED = np.dtype("<i2")
 
 
 @dataclass(frozen=True)
@@ -40,11 +34,11 @@ class DropThumbnails:
     gallery: Gallery
 
     @classmethod
-    def embed(cls, scores: pa.Table, steps: ArraySteps) -> DropThumbnails:
-        """Embed the thumbnails in a table of measures."""
+    def read(cls, scores: pa.Table) -> DropThumbnails:
+        """Take the thumbnails from a table of measures."""
         rows = select_searchable(scores)
-        chosen = scores.select(["sample_id", "thumbnail"]).take(pa.array(rows, pa.int64()))
-        return cls(rows, chosen["sample_id"], embed_gallery(chosen["thumbnail"], steps))
+        chosen = scores.take(pa.array(rows, pa.int64()))
+        return cls(rows, chosen["sample_id"], Gallery.read(chosen))
 
     def find_in(
         self, earlier: Sequence[str], steps: ArraySteps, without: Collection[int]
@@ -58,8 +52,7 @@ class DropThumbnails:
         """
         if (recent := _read_recent(earlier)) is None:
             return {}
-        stored_ND = convert_to_matrix(recent["embedding"], WIDTH * _STORED.itemsize).view(_STORED)
-        originals = Gallery(recent["thumbnail"], stored_ND.astype(np.float32))
+        originals = Gallery.read(recent.rename_columns({"embedding": DESCRIPTOR}))
         left = np.flatnonzero([row not in without for row in self.rows])
         own = Gallery(self.gallery.thumbnails.take(left), self.gallery.embeddings_ND[left])
         found = {}
@@ -71,7 +64,7 @@ class DropThumbnails:
 
     def publish(self, output: Output, is_useful: pa.Array) -> FileEntry:
         """Store the thumbnails for later drops. `is_useful` says for each of the drop's rows whether to."""
-        embeddings = pa.array(map(bytes, self.gallery.embeddings_ND.astype(_STORED)), pa.binary())
+        embeddings = self.gallery.list_descriptors()
         table = pa.table(
             {"sample_id": self.ids, "thumbnail": self.gallery.thumbnails, "embedding": embeddings}
         )

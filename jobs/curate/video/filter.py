@@ -26,6 +26,7 @@ from nextscale.jobs.curate.catalogue import exact_duplicates, in_order, read_cat
 from nextscale.jobs.curate.pictures.decisions import by_worth
 from nextscale.jobs.curate.pictures.duplicates import near_duplicates
 from nextscale.jobs.curate.pictures.looks import Looks
+from nextscale.jobs.curate.pictures.measures import THUMBNAIL_COLUMNS
 from nextscale.jobs.curate.pictures.settings import Captions, Duplicates
 from nextscale.jobs.curate.quotas import choose
 from nextscale.jobs.curate.rules import judge
@@ -52,7 +53,7 @@ def run(spec: JobSpec[VideoFilterSettings], report: Reporter) -> Manifest:
     """Filter, deduplicate and downsample the drop's clips, and publish the catalogue and contact sheets."""
     folder = only_input(spec, "video/scored")
     schema = CROPPED_SCHEMA if CROP in read_catalogue(folder).column_names else SCHEMA
-    scores = with_scores(read_scores(folder, pa.schema([*schema, *OPTIONAL]), ("thumbnail",)), spec)
+    scores = with_scores(read_scores(folder, pa.schema([*schema, *OPTIONAL]), THUMBNAIL_COLUMNS), spec)
     catalogue, quotas = decide(scores, spec.settings, spec.seed, find_split_copies([folder], TEST))
     show_clips(Output(spec.output), report, catalogue, folder)
     return publish_decided(spec, report, catalogue, folder, {"quotas": quotas}, "clips")

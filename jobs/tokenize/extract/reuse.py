@@ -12,7 +12,7 @@ from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import SYSTEM_PROMPT, Document, TextSegment
 from nextscale.infra.outputs.manifest import Output, digest
 from nextscale.jobs.common.runtime.earlier import Earlier, Row, key_of, rows_by
-from nextscale.jobs.tokenize.extract.views import names_a_side
+from nextscale.jobs.tokenize.extract.side_words import names_a_side
 
 KEYS = "contents"
 """The key in a receipt's metadata that holds the content hashes of the unit's documents."""

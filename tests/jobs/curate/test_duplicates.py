@@ -10,10 +10,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 from PIL import Image, ImageDraw, ImageFilter, ImageFont
 
+from nextscale.jobs.common.runtime.array_steps import ArraySteps
 from nextscale.jobs.curate.catalogue import exact_duplicates
-from nextscale.jobs.curate.pictures.duplicates import cosine, embedding_duplicates, near_duplicates
+from nextscale.jobs.curate.pictures.duplicates import cosine, near_duplicates
 from nextscale.jobs.curate.pictures.looks import Looks, colour_difference
 from nextscale.jobs.curate.pictures.measures import measure
+from nextscale.jobs.curate.pictures.semantic_search import find_semantic_duplicates
 from nextscale.jobs.curate.pictures.settings import Duplicates
 
 COLOURS, LUMINANCE = 192, 1024
@@ -207,36 +209,34 @@ def compared_all(rows: Halves, limit: float) -> list[int | None]:
     st.integers(1, 8),
     st.sampled_from([0.0, 0.1, 0.4]),
     st.sampled_from([0.6, 0.9, 0.99, 1.0]),
-    st.integers(1, 12),
 )
-def test_blocks_find_what_comparing_all_embeddings_finds(
-    seed: int, count: int, groups: int, spread: float, limit: float, block: int
+def test_the_search_finds_what_comparing_all_embeddings_finds(
+    seed: int, count: int, groups: int, spread: float, limit: float
 ) -> None:
     rows = vectors(seed, count, groups, spread)
-    found = embedding_duplicates(rows, limit, block)
+    found = find_semantic_duplicates(rows, limit, ArraySteps())
     assert [match[0] if match else None for match in found] == compared_all(rows, limit)
     assert all(match[1] >= limit for match in found if match)
 
 
-def test_a_cosine_at_the_very_limit_counts_whatever_the_blocks() -> None:
+def test_a_cosine_at_the_very_limit_counts() -> None:
     """Sums of single floats lie on either side of it."""
     rows = vectors(3, 30, 3, 0.2)
     limit = cosine(rows[0], rows[next(n for n in range(1, 30) if cosine(rows[0], rows[n]) > 0.5)])
-    found = [embedding_duplicates(rows, limit, block) for block in (1, 7, 64)]
-    assert found[0] == found[1] == found[2]
-    assert any(match and match[1] == limit for match in found[0])
+    assert any(match and match[1] == limit for match in find_semantic_duplicates(rows, limit, ArraySteps()))
 
 
 def test_a_chain_of_likenesses_does_not_join_its_ends() -> None:
     angles = np.array([0.0, 0.3, 0.6])
     rows = np.stack([np.cos(angles), np.sin(angles)], axis=1).astype(np.float16)
-    assert [m and m[0] for m in embedding_duplicates(rows, float(np.cos(0.35)))] == [None, 0, None]
+    found = find_semantic_duplicates(rows, float(np.cos(0.35)), ArraySteps())
+    assert [match and match[0] for match in found] == [None, 0, None]
 
 
 def test_vectors_without_length_are_like_none() -> None:
     rows = np.zeros((3, 4), np.float16)
-    assert embedding_duplicates(rows, 0.1) == [None, None, None]
-    assert embedding_duplicates(np.empty((0, 0), np.float16), 0.1) == []
+    assert find_semantic_duplicates(rows, 0.1, ArraySteps()) == [None, None, None]
+    assert find_semantic_duplicates(np.empty((0, 0), np.float16), 0.1, ArraySteps()) == []
 
 
 def test_a_cosine_is_exact_to_the_last_bit_in_any_order() -> None:

@@ -8,8 +8,9 @@ from collections import Counter
 import numpy as np
 import pytest
 
+from nextscale.jobs.curate.pictures.neighbour_index import MAX_EXHAUSTIVE
 from nextscale.jobs.curate.subject.candidates import Floats, judge_pairs, pairs_within
-from nextscale.jobs.curate.subject.neighbours import LEAF_SIZE, find_neighbours
+from nextscale.jobs.curate.subject.proposals import find_neighbours
 from nextscale.jobs.curate.subject.settings import CandidateSettings
 
 LIMITS = CandidateSettings(min_similarity=0.6, max_similarity=0.97, pairs_per_picture=5)
@@ -75,7 +76,7 @@ def test_bursts_of_copies_do_not_hide_the_other_photos_of_a_subject() -> None:
 
 @pytest.mark.parametrize("noise", [0, 0.002])
 def test_equal_images_give_one_rejected_pair_each(noise: float) -> None:
-    vectors = np.ones((LEAF_SIZE + 1, 16)) + np.random.default_rng(0).normal(size=(LEAF_SIZE + 1, 16)) * noise
+    vectors = np.ones((1025, 16)) + np.random.default_rng(0).normal(size=(1025, 16)) * noise
     outcomes = decide(vectors)
     assert set(outcomes.values()) == {"too_similar"}
     assert len(outcomes) < 2 * len(vectors)
@@ -86,7 +87,7 @@ def test_the_order_of_a_large_group_changes_nothing() -> None:
     assert decide(vectors) == decide(vectors, order=np.random.default_rng(0).permutation(160).tolist())
 
 
-@pytest.mark.parametrize(("size", "least"), [(200, 1), (LEAF_SIZE + 6, 0.99)])
+@pytest.mark.parametrize(("size", "least"), [(200, 1), (MAX_EXHAUSTIVE + 4, 0.99)])
 def test_neighbours_are_those_of_a_full_search(size: int, least: float) -> None:
     vectors = make_clusters(size // 5, 5, 0.6)
     cosines = vectors @ vectors.T - 2 * np.eye(size)

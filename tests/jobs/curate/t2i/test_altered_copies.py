@@ -20,7 +20,7 @@ from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.jobs.common.runtime.array_steps import ArraySteps
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.pictures import altered_search
-from nextscale.jobs.curate.pictures.altered_copies import enlarge_thumbnail, is_altered_copy
+from nextscale.jobs.curate.pictures.altered_copies import Gallery, enlarge_thumbnail, is_altered_copy
 from nextscale.jobs.curate.pictures.copy_candidates import MAX_CANDIDATES, compute_distances, embed_thumbnail
 from nextscale.jobs.curate.pictures.decisions import decide, reject_altered_copies
 from nextscale.jobs.curate.pictures.measures import SCORES_SCHEMA, measure, score_row
@@ -165,7 +165,7 @@ def test_each_of_many_similar_images_is_aligned_only_a_few_times(monkeypatch: py
     monkeypatch.setattr(altered_search, "is_altered_copy", lambda *pair: calls.append(pair))
     small = PORTRAIT.reduce(3)
     thumbnails = [measure(grain(small, np.random.default_rng(n)))["thumbnail"] for n in range(30)]
-    gallery = altered_search.embed_gallery(pa.chunked_array([thumbnails]), ArraySteps())
+    gallery = Gallery.read(pa.table({"thumbnail": thumbnails}))
     assert altered_search.find_originals(gallery, ArraySteps()) == [None] * 30
     assert 29 <= len(calls) <= 29 * (MAX_CANDIDATES + 1)  # The second rehearsal adds at most one pair.
 

@@ -1,5 +1,7 @@
 """The indexed searches agree with the exhaustive ones, on any number of workers and after an interruption."""
 
+from unittest.mock import patch
+
 import numpy as np
 import pyarrow as pa
 import pytest
@@ -12,9 +14,8 @@ from nextscale.jobs.common.runtime import array_steps
 from nextscale.jobs.common.runtime.array_steps import ArraySteps, open_array_steps
 from nextscale.jobs.curate.pictures import neighbour_index
 from nextscale.jobs.curate.pictures.altered_copies import Gallery
-from nextscale.jobs.curate.pictures.altered_search import embed_gallery, find_originals
-from nextscale.jobs.curate.pictures.copy_candidates import METRIC
-from nextscale.jobs.curate.pictures.duplicates import embedding_duplicates
+from nextscale.jobs.curate.pictures.altered_search import find_originals
+from nextscale.jobs.curate.pictures.copy_candidates import METRIC, WIDTH
 from nextscale.jobs.curate.pictures.measures import measure
 from nextscale.jobs.curate.pictures.neighbour_index import Metric, NeighbourIndex
 from nextscale.jobs.curate.pictures.principal_axes import find_principal_axes
@@ -37,6 +38,15 @@ def thumbnails():
     return pa.chunked_array([files, files[-1:] * 19])
 
 
+def embed(thumbnails):
+    return Gallery.read(pa.table({"thumbnail": thumbnails}))
+
+
+def search_exhaustively(vectors_ND, min_similarity):
+    with patch.object(neighbour_index, "MAX_EXHAUSTIVE", len(vectors_ND)):
+        return find_semantic_duplicates(vectors_ND, min_similarity, ArraySteps())
+
+
 def plant_duplicates(count):
     rng = np.random.default_rng(0)
     vectors_ND = np.tile(rng.normal(size=(count, 16)), (2, 1))
@@ -45,7 +55,7 @@ def plant_duplicates(count):
 
 def test_semantic_duplicates_are_found_across_the_borders_of_cells(monkeypatch):
     vectors_ND = plant_duplicates(200)
-    expected = embedding_duplicates(vectors_ND, 0.97)
+    expected = search_exhaustively(vectors_ND, 0.97)
     assert 100 < sum(map(bool, expected)) < 200
     assert find_semantic_duplicates(vectors_ND, 0.97, ArraySteps()) == expected
     monkeypatch.setattr(neighbour_index, "PROBES", 1)
@@ -56,15 +66,15 @@ def test_a_large_index_finds_the_duplicates_within_the_shortlists_of_its_regions
     vectors_ND = plant_duplicates(200)
     monkeypatch.setattr(neighbour_index, "CELLS_PER_REGION", 4)
     monkeypatch.setattr(neighbour_index, "SHORTLIST", 32)
-    assert find_semantic_duplicates(vectors_ND, 0.97, ArraySteps()) == embedding_duplicates(vectors_ND, 0.97)
+    assert find_semantic_duplicates(vectors_ND, 0.97, ArraySteps()) == search_exhaustively(vectors_ND, 0.97)
     for name in ("SHORTLIST", "PROBES"):
         monkeypatch.setattr(neighbour_index, name, 2)
-    assert find_semantic_duplicates(vectors_ND, 0.97, ArraySteps()) != embedding_duplicates(vectors_ND, 0.97)
+    assert find_semantic_duplicates(vectors_ND, 0.97, ArraySteps()) != search_exhaustively(vectors_ND, 0.97)
 
 
 def test_a_large_index_chooses_its_cells_along_the_axes_in_which_the_embeddings_vary(monkeypatch):
     vectors_ND = np.hstack([np.full((400, 40), 0.1, np.float16), plant_duplicates(200)])
-    expected = embedding_duplicates(vectors_ND, 0.97)
+    expected = search_exhaustively(vectors_ND, 0.97)
     for name, value in {"CELLS_PER_REGION": 4, "SHORTLIST": 32, "AXES": 16}.items():
         monkeypatch.setattr(neighbour_index, name, value)
     assert find_semantic_duplicates(vectors_ND, 0.97, ArraySteps()) == expected
@@ -76,7 +86,7 @@ def test_a_large_index_puts_mirror_images_into_the_cells_of_their_originals(monk
     # The images differ in their edges, because colours alone would identify them.
     images = [ImageOps.equalize(scene(seed).convert("L")).convert("RGB") for seed in range(24)]
     files = [measure(one)["thumbnail"] for one in (*images, *map(ImageOps.mirror, images))]
-    originals_ND, mirrored_ND = np.split(Gallery.embed(pa.chunked_array([files])).embeddings_ND, 2)
+    originals_ND, mirrored_ND = np.split(embed(pa.chunked_array([files])).embeddings_ND, 2)
     for name, value in {"CELL_SIZE": 1, "CELLS_PER_REGION": 4, "SHORTLIST": 16, "PROBES": 1}.items():
         monkeypatch.setattr(neighbour_index, name, value)
 
@@ -115,14 +125,14 @@ def test_equal_and_empty_embeddings(shape, value, shortlist, monkeypatch):
     for name in ("SHORTLIST", "PROBES"):
         monkeypatch.setattr(neighbour_index, name, shortlist)
     vectors_ND = np.full(shape, value, np.float16)
-    assert find_semantic_duplicates(vectors_ND, 1, ArraySteps()) == embedding_duplicates(vectors_ND, 1)
+    assert find_semantic_duplicates(vectors_ND, 1, ArraySteps()) == search_exhaustively(vectors_ND, 1)
 
 
 @pytest.mark.integration
 @pytest.mark.parametrize("max_exhaustive", [0, 100])
 def test_altered_copies_within_and_across_drops(thumbnails, monkeypatch, max_exhaustive):
     monkeypatch.setattr(neighbour_index, "MAX_EXHAUSTIVE", max_exhaustive)
-    images, earlier, later = map(Gallery.embed, (thumbnails, thumbnails[:3], thumbnails[18:25]))
+    images, earlier, later = map(embed, (thumbnails, thumbnails[:3], thumbnails[18:25]))
     within = [*[None] * 20, 0, 1, 2, 3, *[0] * 20]
     assert find_originals(images, ArraySteps()) == within
     assert find_originals(later, ArraySteps(), earlier) == [None, None, 0, 1, 2, None, 0]
@@ -131,7 +141,7 @@ def test_altered_copies_within_and_across_drops(thumbnails, monkeypatch, max_exh
 @pytest.mark.usefixtures("ray_session")
 def test_workers_find_the_same_copies_and_resume(thumbnails, tmp_path):
     def search(steps):
-        altered = find_originals(embed_gallery(thumbnails[:25], steps), steps)
+        altered = find_originals(embed(thumbnails[:25]), steps)
         return altered, find_semantic_duplicates(plant_duplicates(16), 0.97, steps)
 
     expected = search(ArraySteps())
@@ -148,11 +158,14 @@ def test_workers_find_the_same_copies_and_resume(thumbnails, tmp_path):
     assert not any(tmp_path.iterdir())
 
 
-@pytest.mark.usefixtures("ray_session")
-def test_an_interrupted_search_resumes_after_the_cache_has_changed(thumbnails, tmp_path):
-    """Both attempts embed twenty thumbnails on workers, but not the same twenty."""
-    for name, cached in (("first", thumbnails[:5]), ("second", thumbnails[20:25])):
-        embed_gallery(cached, ArraySteps(cache=str(tmp_path / name)))
-        steps = ArraySteps(scratch=str(tmp_path / "steps"), cache=str(tmp_path / name))
-        resumed = embed_gallery(thumbnails[:25], steps)
-    assert np.array_equal(resumed.embeddings_ND, Gallery.embed(thumbnails[:25]).embeddings_ND)
+@pytest.mark.parametrize("max_exhaustive", [0, 1000])
+def test_torch_finds_the_neighbours_that_numpy_finds(monkeypatch, max_exhaustive):
+    monkeypatch.setattr(neighbour_index, "MAX_EXHAUSTIVE", max_exhaustive)
+    vectors_ND = neighbour_index.quantise(np.random.default_rng(0).random((150, WIDTH))).repeat(2, axis=0)
+    for metric in (Metric(), METRIC):
+        expected, found = (
+            NeighbourIndex(vectors_ND, metric, ArraySteps(device=one)).find_earlier() for one in (None, "cpu")
+        )
+        assert np.array_equal(found.rows_MK, expected.rows_MK)
+        assert np.array_equal(found.cosines_MK, expected.cosines_MK)
+        assert found.rows_MK[1::2, 0].tolist() == list(range(0, 300, 2))

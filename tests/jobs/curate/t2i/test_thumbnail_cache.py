@@ -10,15 +10,18 @@ from PIL import ImageOps
 from nextscale.infra.system.metering import metering
 from nextscale.jobs.common.runtime.array_steps import ArraySteps
 from nextscale.jobs.curate.pictures import altered_copies, altered_search, thumbnail_cache
-from nextscale.jobs.curate.pictures.altered_search import embed_gallery, find_originals
+from nextscale.jobs.curate.pictures.altered_copies import Gallery
+from nextscale.jobs.curate.pictures.altered_search import find_originals
 from nextscale.jobs.curate.pictures.copy_candidates import MAX_CANDIDATES
-from nextscale.jobs.curate.pictures.measures import measure
+from nextscale.jobs.curate.pictures.measures import SCORES_SCHEMA, THUMBNAIL_COLUMNS, measure
+
+SCHEMA = pa.schema(map(SCORES_SCHEMA.field, THUMBNAIL_COLUMNS))
 
 
 @pytest.fixture(scope="module")
 def thumbnails():
     images = [PORTRAIT, scene(0), scene(1), ImageOps.mirror(PORTRAIT), COPIES["framed"](scene(0))]
-    return [measure(one)["thumbnail"] for one in images]
+    return [measure(one) for one in images]
 
 
 @pytest.fixture
@@ -36,19 +39,19 @@ def search(tmp_path, monkeypatch):
     def run(files):
         calls.clear()
         steps = ArraySteps(cache=str(tmp_path))
-        found = find_originals(embed_gallery(pa.chunked_array([files]), steps), steps)
+        found = find_originals(Gallery.read(pa.Table.from_pylist(files, SCHEMA)), steps)
         return found, calls["embed_thumbnail"], calls["is_altered_copy"]
 
     return run
 
 
-def test_only_a_new_image_is_embedded_and_aligned(thumbnails, search):
+def test_only_a_new_image_is_aligned_and_none_is_embedded(thumbnails, search):
     found, embedded, aligned = search(thumbnails[:4])
-    assert (found, embedded) == ([None, None, None, 0], 4)
+    assert (found, embedded) == ([None, None, None, 0], 0)
     assert aligned
     assert search(thumbnails[:4]) == (found, 0, 0)
     with_new, embedded, aligned = search(thumbnails)
-    assert (with_new, embedded) == ([*found, 1], 1)
+    assert (with_new, embedded) == ([*found, 1], 0)
     assert 1 <= aligned <= MAX_CANDIDATES
 
 
@@ -75,10 +78,15 @@ def test_results_of_other_code_are_not_used(thumbnails, search, monkeypatch):
     assert search(thumbnails) == first
 
 
-def test_the_files_lose_the_images_that_have_gone(thumbnails, search):
-    search(thumbnails[:2])
-    search(thumbnails[1:3])
-    assert search(thumbnails[:3])[1] == 1
+def test_the_file_loses_the_pairs_that_have_gone(thumbnails, search):
+    first = search([thumbnails[0], thumbnails[3]])
+    search([thumbnails[1], thumbnails[4]])
+    assert search([thumbnails[0], thumbnails[3]]) == first != ([None, 0], 0, 0)
+
+
+def test_an_older_output_without_descriptors_gives_the_same_copies(thumbnails, search):
+    older = [one | {"descriptor": None} for one in thumbnails[:4]]
+    assert search([*older, thumbnails[4]])[:2] == ([None, None, None, 0, 1], 4)
 
 
 def test_a_search_that_reuses_alignments_is_not_measured_as_a_whole_one(thumbnails, search):

@@ -15,7 +15,8 @@ from nextscale.jobs.common.media.tensors import to_tensor
 from nextscale.jobs.tokenize.extract.codes import PictureEncoder
 from nextscale.jobs.tokenize.extract.encode import Encoder
 from nextscale.jobs.tokenize.extract.settings import Views
-from nextscale.jobs.tokenize.extract.views import canvas, first_view, names_a_side
+from nextscale.jobs.tokenize.extract.side_words import names_a_side
+from nextscale.jobs.tokenize.extract.views import canvas, first_view
 from nextscale.jobs.tokenize.tokenizer.latents import cache_latents
 from nextscale.model.scales import square
 from nextscale.model.text import load_text_tokenizer
