@@ -112,6 +112,11 @@ class JobAsset:
     levels_read: Mapping[str, Sequence[str]] = field(default_factory=dict)
     """The resolution levels that an unpartitioned asset reads from each of its token inputs, by input key."""
     checks: tuple[Check, ...] = ()
+    previews: str = ""
+    """The function below `nextscale.jobs` that draws the previews on request; see `home/previews.py`.
+
+    It is empty if the job draws its previews itself.
+    """
     only_decides: bool = False
     """Whether the job reads only stored measurements, and no raw data, so other settings are cheap to try."""
     tokens: str = ""

@@ -5,6 +5,7 @@ The stages score, filter, balance, deduplicate and caption raw images, and write
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
@@ -77,6 +78,11 @@ _COPIES_CORRECTION = (
 )
 """The note by which `status` tells an existing home of the setting. Only homes with a folder get it."""
 
+_PREVIEWS = {
+    f"t2i/{name}": f"curate.t2i.show:draw_{name}"
+    for name in ("scored", "filtered", "selected", "typical", "topics", "deduplicated", "captioned")
+} | {"t2i/shortlisted": "curate.t2i.show:draw_typical", "t2i/balanced": "curate.t2i.show:draw_topics"}
+
 TOLERANCE = 0.02
 """The tolerance of the topic balance check, as a fraction of each topic's quota of images.
 
@@ -107,7 +113,8 @@ def assets(recipe: Recipe, listed: str | None = None) -> list[JobAsset]:
         *_document_assets(recipe, source, captions),
     ]
     is_last = any("t2i/captioned" in asset.inputs for asset in semantic)
-    return [*first, *rest, *semantic] if is_last else [*first, *semantic, *rest]
+    ordered = [*first, *rest, *semantic] if is_last else [*first, *semantic, *rest]
+    return [replace(one, previews=_PREVIEWS.get(one.key, "")) for one in ordered]
 
 
 def _filter_assets(recipe: Recipe, source: Source, captions: Captions | None, listed: str) -> list[JobAsset]:

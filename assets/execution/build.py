@@ -73,6 +73,7 @@ from nextscale.assets.home.locate import (
     input_partitioning,
 )
 from nextscale.assets.home.measurements import store_measurement
+from nextscale.assets.home.previews import open_previews
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.namespace import UNPREFIXED
@@ -218,6 +219,16 @@ def spec_of(place: Place, project: Project) -> JobSpec[Any]:
     )
 
 
+def _describe_output(
+    place: Place, project: Project, manifest: Manifest, more: dict[str, Any]
+) -> dict[str, Any]:
+    """Return the metadata of an output's materialisation, with its previews or a link to them."""
+    asset = place.asset
+    if not project.has_pages:  # Without the web UI, Dagster shows only the previews that its events embed.
+        open_previews(project, asset, place.folder)
+    return output_metadata(asset.key, place.folder, manifest, more, project.has_pages, bool(asset.previews))
+
+
 def _materialize(
     asset: JobAsset, project: Project, context: dg.AssetExecutionContext
 ) -> dg.MaterializeResult[None]:
@@ -266,7 +277,7 @@ def _materialize(
         seconds = time.monotonic() - start
         project.on_result(StageResult(asset.key, partition, manifest.counts, seconds, reused, place.folder))
     return dg.MaterializeResult(
-        metadata=output_metadata(asset.key, place.folder, manifest, metadata, project.has_pages),
+        metadata=_describe_output(place, project, manifest, metadata),
         data_version=dg.DataVersion(manifest.hash),
         # Dagster would use the code version of the recipe that it loaded, but hyperparameters from the
         # launchpad may have changed that recipe.

@@ -30,16 +30,22 @@ def page_description(key: str, words: str) -> str:
 
 
 def output_metadata(
-    key: str, folder: str, manifest: Manifest, more: dict[str, Any] | None = None, has_pages: bool = True
+    key: str,
+    folder: str,
+    manifest: Manifest,
+    more: dict[str, Any] | None = None,
+    has_pages: bool = True,
+    draws_later: bool = False,
 ) -> dict[str, Any]:
     """Return the Dagster metadata for a finished output, including the entries in `more`.
 
-    The entries are in display order, with images first and JSON values last.
+    The entries are in display order, with images first and JSON values last. If an asset `draws_later`, its
+    first preview is linked, and the web UI draws it when Dagster's page shows the link.
     """
     stored = Output(folder).pictures()
     pictures = {}
-    if stored and has_pages:
-        pictures["current pictures"] = _linked_pictures(key, manifest.partition, list(stored))
+    if (stored or draws_later) and has_pages:
+        pictures["current pictures"] = _linked_pictures(key, manifest.partition, list(stored) or [""])
     pictures |= {f"picture: {name}": picture_markdown(name, uri) for name, uri in stored.items()}
     if MARKDOWN in manifest.paths(".md"):
         pictures["card"] = dg.MetadataValue.md(storage.read_bytes(storage.join(folder, MARKDOWN)).decode())

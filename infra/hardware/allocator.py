@@ -1,4 +1,4 @@
-"""Tune glibc's allocator so that it keeps the memory that a training step frees."""
+"""Tune glibc's allocator so that it keeps the memory that a training step or a decoder frees."""
 
 from __future__ import annotations
 
@@ -6,17 +6,19 @@ import ctypes
 import os
 import platform
 
-_LIMITS = {"MALLOC_TRIM_THRESHOLD_": (-1, 2**30), "MALLOC_MMAP_THRESHOLD_": (-3, 2**25)}
-"""The `mallopt` option number and its value in bytes, keyed by the environment variable that overrides it."""
+_OPTIONS = {"MALLOC_TRIM_THRESHOLD_": -1, "MALLOC_MMAP_THRESHOLD_": -3}
+"""The `mallopt` option numbers, keyed by the environment variable that overrides each."""
+
+_LARGEST_BUFFER = 2**25
 
 
-def keep_freed_memory() -> None:
-    """Make glibc keep up to 1 GiB of freed memory in this process, for reuse in the next step.
+def keep_freed_memory(max_bytes: int = 2**30) -> None:
+    """Make glibc keep up to `max_bytes` of freed memory in this process, for reuse in the next step.
 
     By default, glibc returns the memory to the kernel after every step and faults it back in page by page.
-    That costs up to a tenth of a small step's time.
+    That costs up to a tenth of a small step's time, and up to half of a photo's decoding.
     """
     if platform.libc_ver()[0] == "glibc":
-        for variable, (option, value) in _LIMITS.items():
+        for variable, value in zip(_OPTIONS, (max_bytes, _LARGEST_BUFFER), strict=True):
             if variable not in os.environ:
-                ctypes.CDLL(None).mallopt(option, value)
+                ctypes.CDLL(None).mallopt(_OPTIONS[variable], value)

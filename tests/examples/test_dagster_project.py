@@ -135,6 +135,7 @@ def test_the_example_runs(example, instance, ray_session):
         assert made.materialization.metadata[name].value == metadata["kept"].value > 0
         assert metadata["path"].value.startswith(project.home)
         assert "current pictures" not in metadata, "they are on pages that this Dagster does not have"
+        assert "](data:image/" in metadata["picture: funnel"].value
     assert {key.path[0] for key in instance.all_asset_keys()} == {"small", "large", "kept_images"}
 
     update.execute_in_process(run_config("+t2i/filtered"), instance)

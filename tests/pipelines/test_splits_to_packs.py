@@ -151,7 +151,8 @@ def test_a_copy_of_a_test_video_is_rejected(packed):
 @pytest.mark.parametrize(("family", "name"), [("video", "train_9.mp4"), ("edit", "9.png")])
 def test_a_crop_of_a_test_edit_or_of_another_drops_test_video_is_not_packed(packed, family, name):
     tokens = read_rows(packed[0], f"tokens/{family}/**/data/*.parquet")
-    crops = {row["sample_id"] for row in tokens if "origins" in row and f"/{name}" in f"/{row['source']}"}
+    names = {row["sample_id"]: f"/{row['source']}" for row in tokens if "origins" in row}
+    crops = {id_ for id_, source in names.items() if "/train" in source and f"/{name}" in source}
     rows = read_rows(packed[0], "packs/*/*/data/catalogue-*.parquet")
     assert {row["reason"] for row in rows if row["sample_id"] in crops} == {"test_copy"}
 

@@ -54,6 +54,9 @@ _CLEAR_EDGE, _FAINT_EDGE, _SIDES = 0.9, 0.3, 0.6
 sky may merge with the bar. `_SIDES` applies to the two sides that have no bar.
 """
 
+_REDUCED_EDGE = 0.75
+"""The value of `_CLEAR_EDGE` for a reduced image, with a margin."""
+
 _MIN_TONES = 24
 """The minimum number of luminance levels that it takes to cover 90% of a photo. Drawings need fewer."""
 
@@ -84,6 +87,24 @@ def may_be_padded(image: Image.Image, original_size: tuple[float, float] | None)
         <= _MAX_MEAN_RINGING
         for lines in (rows, columns)
     )
+
+
+def has_straight_edge(image: Image.Image) -> bool:
+    """Return whether a reduced RGB image has a line near a plain side along which nearly all pixels change.
+
+    A bar that `find_unpadded_box` detects by its pixels ends in such a line. A dark or white background
+    often does not, and such a photo then needs no second decoding.
+    """
+    rows_nl = np.asarray(image.convert("L"), np.int16)
+    for lines_nl in (rows_nl, rows_nl[::-1], rows_nl.T, rows_nl.T[::-1]):
+        if lines_nl[[0, -1]].std() > _MAX_MEAN_RINGING + 1:
+            continue
+        begins = int(np.argmax(np.abs(lines_nl - lines_nl[0]).mean(axis=1) > _NOISE / 2))
+        # Reducing smears the edge over two lines, and ringing may begin a block before it.
+        near_nl = lines_nl[max(0, begins - 3) : begins + _BLOCK // 2 + 3]
+        if (np.abs(near_nl[2:] - near_nl[:-2]) >= _NOISE - 1).mean(axis=1).max(initial=0) >= _REDUCED_EDGE:
+            return True
+    return False
 
 
 def find_unpadded_box(

@@ -17,6 +17,7 @@ from typing import Any
 
 import cloudpickle
 
+from nextscale.infra.hardware.allocator import keep_freed_memory
 from nextscale.infra.outputs.manifest import Output
 from nextscale.jobs.common.runtime.single_worker import LoneWorker, WorkerDiedError, wait_for_any
 from nextscale.jobs.common.runtime.unit_worker import (
@@ -30,6 +31,9 @@ from nextscale.jobs.common.runtime.unit_worker import (
 )
 
 _IDLE_SECONDS = 300.0
+
+_KEPT_BYTES = 64 << 20
+"""The freed memory that a worker keeps, which is enough for the images of one unit."""
 
 _START_ATTEMPTS = 3
 """The number of times that a worker is started before its death counts as a fault of the installation."""
@@ -134,6 +138,7 @@ def _start_workers(count: int) -> list[LoneWorker]:
 
 def run_in_child(unit: Unit[Any], job: bytes) -> Outcome:
     """Run one unit of a pickled job in a child process. A class is instantiated only for the first unit."""
+    keep_freed_memory(_KEPT_BYTES)
     output, work, arguments = pickle.loads(job)
     if not inspect.isclass(work):
         return run_unit(unit, output, work)

@@ -14,6 +14,8 @@ Shapes: H W pixels, N rows at which a band may end.
 
 from __future__ import annotations
 
+from typing import Any
+
 import cv2
 import numpy as np
 import numpy.typing as npt
@@ -82,7 +84,7 @@ def frame_share(pixels_hwc: Pixels) -> float:
     """Return the fraction of an RGB image's area that is covered by single-colour bands along its sides."""
     height, width = pixels_hwc.shape[:2]
     top, bottom = _bands(np.ascontiguousarray(pixels_hwc))
-    left, right = _bands(np.ascontiguousarray(pixels_hwc.transpose(1, 0, 2)))
+    left, right = _bands(np.asarray(cv2.transpose(pixels_hwc), np.uint8))
     if not (top or bottom or left or right):
         return 0.0
     outermost = {top: pixels_hwc[0], bottom: pixels_hwc[-1], left: pixels_hwc[:, 0], right: pixels_hwc[:, -1]}
@@ -110,9 +112,15 @@ def subject_box(pixels_hwc: Pixels) -> Box:
     If the content is only a speck, the box is the whole image.
     """
     plain_hw = _background_mask(pixels_hwc, pixels_hwc[0, 0].astype(np.float64))
-    if plain_hw.mean() > 1 - _MIN_SUBJECT_PIXELS:
+    if np.count_nonzero(plain_hw) / plain_hw.size > 1 - _MIN_SUBJECT_PIXELS:
         return slice(None), slice(None)
     return _content_box(plain_hw, 0, plain_hw.shape[0], 0, plain_hw.shape[1], least=0)
+
+
+def _average(values_hw: npt.NDArray[Any], axis: int) -> Floats:
+    """Return the means of bytes along an axis. NumPy gives the same values, but takes longer."""
+    sums = cv2.reduce(values_hw, axis, cv2.REDUCE_SUM, dtype=cv2.CV_32S)
+    return np.asarray(sums.ravel() / values_hw.shape[axis])
 
 
 def _background_mask(pixels_hwc: Pixels, colour: Floats) -> Mask:
@@ -129,8 +137,10 @@ def _content_box(
     `plain_hw` marks the background pixels. A row or column has content if more than the fraction `least` of
     its pixels is not background.
     """
-    within_hw = plain_hw[top:bottom, left:right]
-    rows, columns = (np.flatnonzero(within_hw.mean(axis=axis) < 1 - least) for axis in (1, 0))
+    within_hw = plain_hw[top:bottom, left:right].view(np.uint8)
+    if not within_hw.size:
+        return slice(0, 0), slice(0, 0)
+    rows, columns = (np.flatnonzero(_average(within_hw, axis) < 1 - least) for axis in (1, 0))
     if not (len(rows) and len(columns)):
         return slice(0, 0), slice(0, 0)
     rows, columns = top + rows, left + columns
@@ -160,7 +170,7 @@ def _bands(pixels_hwc: Pixels) -> tuple[int, int]:
         return 0, 0
     # Scaling smears an edge over two rows, so the rows on either side of them are compared.
     same_hw = cv2.inRange(cv2.absdiff(pixels_hwc[3:], pixels_hwc[:-3]), (0,) * 3, (LEAST_STEP,) * 3)
-    change_h = 1 - same_hw.mean(axis=1) / 255
+    change_h = 1 - _average(same_hw, 1) / 255
     return _thickness(pixels_hwc, change_h), _thickness(np.flipud(pixels_hwc), change_h[::-1])
 
 
@@ -176,7 +186,7 @@ def _thickness(pixels_hwc: Pixels, change_h: Floats) -> int:
     # Compute the fraction of each row that has the colour of the first rows.
     colour = np.median(pixels_hwc[: max(2, len(pixels_hwc) // 32)].reshape(-1, 3), axis=0)
     near_hw = cv2.inRange(pixels_hwc, tuple(colour - TOLERANCE), tuple(colour + TOLERANCE))
-    share_h = near_hw.mean(axis=1) / 255
+    share_h = _average(near_hw, 1) / 255
     height = len(share_h)
     sums_h = np.concatenate([[0.0], share_h.cumsum()])
     behind_n = np.minimum(height, ends_n + 1 + height // 4)

@@ -23,7 +23,13 @@ from nextscale.infra.outputs.catalogue import MEASURED_FIELDS
 from nextscale.infra.outputs.document import sample_id
 from nextscale.jobs.common.media.encoding import encode_image
 from nextscale.jobs.common.media.images import DecodeError, decode, decode_reduced, picture_format
-from nextscale.jobs.common.media.padding import Box, find_unpadded_box, may_be_padded, read_original_size
+from nextscale.jobs.common.media.padding import (
+    Box,
+    find_unpadded_box,
+    has_straight_edge,
+    may_be_padded,
+    read_original_size,
+)
 from nextscale.jobs.common.media.portable import _LOSSLESS
 from nextscale.jobs.common.media.previews import refuse_preview
 from nextscale.jobs.common.runtime.earlier import Earlier, Row, earlier_rows, key_of
@@ -249,8 +255,9 @@ def _measure_file(data: bytes, original_size: tuple[float, float] | None, max_pi
     picture, width, height = decode_reduced(data, SCORE_SIDE, max_pixels)
     suffix = picture_format(data)
     box: Box | None = None
-    if may_be_padded(picture, original_size):
-        whole = picture if picture.width == width else decode(data, max_pixels)
+    is_whole = picture.width == width
+    if may_be_padded(picture, original_size) and (is_whole or original_size or has_straight_edge(picture)):
+        whole = picture if is_whole else decode(data, max_pixels)
         if box := find_unpadded_box(whole, original_size, is_lossy=suffix not in _LOSSLESS):
             picture = whole.crop(box)
             width, height = picture.size

@@ -15,15 +15,13 @@ from collections import Counter
 from collections.abc import Mapping
 
 from nextscale.infra.job import JobSpec, only_input
-from nextscale.infra.outputs.manifest import Manifest, Output
+from nextscale.infra.outputs.manifest import Manifest
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.common.charts.bars import bar_chart
 from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue, reject
 from nextscale.jobs.curate.quotas import choose, share_out
-from nextscale.jobs.curate.show import ranked, show
 from nextscale.jobs.curate.stages import publish_decided
 from nextscale.jobs.curate.t2i.settings import Balance, BalanceSettings
-from nextscale.jobs.curate.t2i.topics import _show_subtopics
+from nextscale.jobs.curate.t2i.topics import count_subtopics
 
 
 def run(spec: JobSpec[BalanceSettings], report: Reporter) -> Manifest:
@@ -46,11 +44,6 @@ def run(spec: JobSpec[BalanceSettings], report: Reporter) -> Manifest:
     ]
     catalogue = reject(catalogue, [None if keep else "over_quota" for keep in chosen], details)
     kept = Counter(topic for topic, keep in zip(topics, chosen, strict=True) if keep)
-    if available:
-        before = ranked(available)
-        after = {topic: float(kept[topic]) for topic in before}
-        png = bar_chart(after, "Topics after balancing (marker: before)", "images", before)
-        show(Output(spec.output), report, "topics", png)
     figures = {
         "largest_share": max(kept.values()) / kept.total() if kept else 0.0,
         "quotas": {
@@ -63,7 +56,7 @@ def run(spec: JobSpec[BalanceSettings], report: Reporter) -> Manifest:
             for topic in sorted(available.keys() | quotas.keys())
         },
     }
-    figures |= _show_subtopics(Output(spec.output), report, kept_rows(catalogue), "Topics after balancing")
+    figures |= count_subtopics(kept_rows(catalogue))
     return publish_decided(spec, report, catalogue, folder, figures, "images")
 
 

@@ -67,7 +67,6 @@ from nextscale.jobs.curate.sharing import commit_documents, open_output
 from nextscale.jobs.curate.t2i.main_subject.columns import CROP
 from nextscale.jobs.curate.t2i.main_subject.crop import crop_original
 from nextscale.jobs.curate.t2i.settings import CaptionSettings
-from nextscale.jobs.curate.t2i.show import show_captioned
 from nextscale.jobs.curate.t2i.tar_offsets import document_of, with_offsets
 from nextscale.jobs.curate.texts.findings import Findings, add_findings
 from nextscale.jobs.curate.texts.shared_texts import ALIKE, SHARED, are_alike, find_shared
@@ -162,7 +161,6 @@ def run(spec: JobSpec[CaptionSettings], report: Reporter) -> Manifest:
         is_reusable=bool(is_altered),
     )
     own = mark_changed(own, list_changed(catalogue))
-    show_captioned(output, report, catalogue, [tar.path for tar in tars])
     kept = kept_rows(own)
     sides = [name for name in ("width", "height", CROP[-1]) if name in kept.column_names]
     lengths = pa.array([len(text) for text in kept["text"].to_pylist()], pa.int64())

@@ -39,7 +39,6 @@ from nextscale.jobs.curate.t2i.index.earlier import LOOKS, names_in, open_earlie
 from nextscale.jobs.curate.t2i.index.hashes import HashSearch
 from nextscale.jobs.curate.t2i.recent_thumbnails import DropThumbnails
 from nextscale.jobs.curate.t2i.settings import DeduplicateSettings
-from nextscale.jobs.curate.t2i.show import show_decided
 from nextscale.jobs.curate.t2i.similar_images import Embedded, find_similar
 
 GROUP_ROWS = 1 << 14
@@ -87,8 +86,6 @@ def run(spec: JobSpec[DeduplicateSettings], report: Reporter) -> Manifest:
     has_tests = REASONS[TEST] in read_manifest(scored).counts.rejected
     tests = find_split_copies([scored], TEST) if has_tests else {}
     catalogue = _reject_copies(catalogue, found, cosines, tests)
-    if found:
-        show_decided(output, report, catalogue, scored)
     # An image that will be rejected for its caption must not displace a copy in a later drop.
     captioned = with_usable_caption(catalogue, wanted.captions)
     useful = pa.array([usable and row not in found for row, usable in enumerate(captioned)], pa.bool_())

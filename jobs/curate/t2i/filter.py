@@ -10,7 +10,7 @@ from __future__ import annotations
 import pyarrow as pa
 
 from nextscale.infra.job import JobSpec, only_input
-from nextscale.infra.outputs.manifest import Manifest, Output
+from nextscale.infra.outputs.manifest import Manifest
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.runtime.array_steps import open_array_steps
 from nextscale.jobs.curate.catalogue import in_order, kept_rows
@@ -21,13 +21,12 @@ from nextscale.jobs.curate.scores.join import with_scores
 from nextscale.jobs.curate.stages import publish_decided, read_scores
 from nextscale.jobs.curate.t2i.score import score_quantiles
 from nextscale.jobs.curate.t2i.settings import FilterSettings
-from nextscale.jobs.curate.t2i.show import show_filtered
 
 _THUMBNAILS = pa.schema(map(SCORES_SCHEMA.field, ("source", "reason", *THUMBNAIL_COLUMNS)))
 
 
 def run(spec: JobSpec[FilterSettings], report: Reporter) -> Manifest:
-    """Filter and deduplicate the drop's images, and publish the catalogue and contact sheets."""
+    """Filter and deduplicate the drop's images, and publish the catalogue."""
     folder, wanted = only_input(spec, "t2i/scored"), spec.settings
     # The large columns are in memory only during the step that uses them.
     catalogue = with_scores(read_scores(folder, SCORES_SCHEMA.append(UNPADDED_BOX), THUMBNAIL_COLUMNS), spec)
@@ -40,7 +39,6 @@ def run(spec: JobSpec[FilterSettings], report: Reporter) -> Manifest:
             catalogue = catalogue.append_column(name, stored[name])
         with open_array_steps(spec, report) as steps:
             catalogue = in_order(reject_altered_copies(catalogue, wanted.captions, steps), HIDDEN)
-    show_filtered(Output(spec.output), report, catalogue, folder, sorted(wanted.scores))
     kept = kept_rows(catalogue)
     figures = {
         "kept_bytes": sum(kept["bytes"].to_pylist()),

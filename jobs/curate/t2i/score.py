@@ -10,22 +10,20 @@ import pyarrow as pa
 
 from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.outputs.catalogue import count_rows
-from nextscale.infra.outputs.manifest import Manifest, Output
+from nextscale.infra.outputs.manifest import Manifest
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.curate.catalogue import kept_rows, quantiles
 from nextscale.jobs.curate.pictures.measures import SCORES_SCHEMA, measures
 from nextscale.jobs.curate.pictures.settings import ScoreSettings
 from nextscale.jobs.curate.stages import measure
-from nextscale.jobs.curate.t2i.show import show_scored
 
 _SIZES = ("width", "height", "bytes")
 _MEASURES = tuple(field.name for field in SCORES_SCHEMA if pa.types.is_floating(field.type))
 
 
 def run(spec: JobSpec[ScoreSettings], report: Reporter) -> Manifest:
-    """Decode and measure the drop's images, and publish their catalogue and a contact sheet."""
+    """Decode and measure the drop's images, and publish their catalogue."""
     catalogue, files = measure(spec, report, measures(spec.settings, spec.earlier), "images")
-    show_scored(Output(spec.output), report, catalogue)
     return commit(spec, files, count_rows(catalogue), {"quantiles": score_quantiles(kept_rows(catalogue))})
 
 

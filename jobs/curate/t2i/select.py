@@ -12,7 +12,7 @@ import pyarrow.compute as pc
 
 from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.outputs.document import format_id
-from nextscale.infra.outputs.manifest import Manifest, Output
+from nextscale.infra.outputs.manifest import Manifest
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.runtime.array_steps import ArraySteps, open_array_steps
 from nextscale.jobs.curate.catalogue import (
@@ -33,7 +33,6 @@ from nextscale.jobs.curate.rules import judge
 from nextscale.jobs.curate.stages import publish_decided
 from nextscale.jobs.curate.t2i.rules import SELECTION
 from nextscale.jobs.curate.t2i.settings import Selection, SelectSettings
-from nextscale.jobs.curate.t2i.show import show_decided
 
 
 def run(spec: JobSpec[SelectSettings], report: Reporter) -> Manifest:
@@ -52,8 +51,6 @@ def run(spec: JobSpec[SelectSettings], report: Reporter) -> Manifest:
         catalogue = select(
             catalogue, vectors_ND, with_thresholds(spec.settings.selection, figures), order, steps
         )
-    scored = only_input(spec, "t2i/scored")
-    show_decided(Output(spec.output), report, catalogue, scored, lambda row: f"{row['aesthetic']:.2f}")
     figures |= {"aesthetic": quantiles(kept_rows(catalogue)["aesthetic"])}
     catalogue = merge([catalogue, changed]) if len(changed) else catalogue
     return publish_decided(spec, report, catalogue, folder, figures, "images")

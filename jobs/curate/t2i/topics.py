@@ -17,15 +17,12 @@ from typing import Any
 import pyarrow as pa
 
 from nextscale.infra.job import JobSpec, only_input
-from nextscale.infra.outputs.manifest import Manifest, Output
+from nextscale.infra.outputs.manifest import Manifest
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.common.charts.bars import bar_chart
-from nextscale.jobs.common.charts.fractions_chart import ring_chart
 from nextscale.jobs.common.media.words import fold, whole_words
 from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue, set_column
 from nextscale.jobs.curate.classes import read_classes
 from nextscale.jobs.curate.pictures.settings import Topics
-from nextscale.jobs.curate.show import ranked, show
 from nextscale.jobs.curate.stages import publish_decided
 from nextscale.jobs.curate.t2i.settings import TopicSettings
 from nextscale.jobs.ingest.sources.classes import describe_class
@@ -53,9 +50,7 @@ def run(spec: JobSpec[TopicSettings], report: Reporter) -> Manifest:
     if spec.settings.topics._has_subtopics:
         catalogue = set_column(catalogue, "subtopic", subtopics, pa.string())
     topics = dict(sorted(Counter(catalogue["topic"].to_pylist()).items()))
-    if topics:
-        show(Output(spec.output), report, "topics", bar_chart(ranked(topics), "Topics", "images"))
-    figures = {"topics": topics} | _show_subtopics(Output(spec.output), report, catalogue, "Topics")
+    figures = {"topics": topics} | count_subtopics(catalogue)
     noun = "images" if by_picture else "captions"
     return publish_decided(spec, report, catalogue, folder, figures, noun)
 
@@ -73,18 +68,14 @@ def classify_by_text(
     ]
 
 
-def _show_subtopics(output: Output, report: Reporter, rows: pa.Table, title: str) -> dict[str, Any]:
-    """Publish a ring chart of topics and subtopics, and return their counts under the key `subtopics`.
-
-    If the rows have no subtopics, nothing is published and the result is empty.
-    """
+def count_subtopics(rows: pa.Table) -> dict[str, Any]:
+    """Return the counts of the topics' subtopics under the key `subtopics`, or nothing if there are none."""
     if "subtopic" not in rows.column_names or not len(rows):
         return {}
     leaves = zip(rows["topic"].to_pylist(), rows["subtopic"].fill_null("").to_pylist(), strict=True)
     groups: dict[str, dict[str, int]] = {}
     for (topic, subtopic), count in sorted(Counter(leaves).items()):
         groups.setdefault(topic, {})[subtopic] = count
-    show(output, report, "subtopics", ring_chart(groups, title, "images"))
     return {"subtopics": groups}
 
 

@@ -13,15 +13,16 @@ from fastapi.responses import RedirectResponse
 from nextscale.assets.execution.killed import end_killed_runs
 from nextscale.assets.home.corrections import read_corrections
 from nextscale.assets.home.locate import raw_family
+from nextscale.assets.home.previews import open_previews
 from nextscale.assets.home.running_jobs import find_running_jobs
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import SPECS
 from nextscale.infra.files import storage
-from nextscale.infra.outputs.manifest import Output, digest
+from nextscale.infra.outputs.manifest import digest
 from nextscale.jobs.common.training.reporting.progress import read_standing
 from nextscale.jobs.common.training.reporting.run_files import name_of
 from nextscale.pipelines.pages.common.home_models import open_for_request
-from nextscale.pipelines.pages.common.snapshot import Snapshot, Stage
+from nextscale.pipelines.pages.common.snapshot import Made, Snapshot, Stage
 from nextscale.pipelines.pages.data.add_data import is_empty, start
 from nextscale.pipelines.pages.data.thresholds import limits_of
 from nextscale.pipelines.pages.overview.overview_images import choose_shown_stages
@@ -191,7 +192,7 @@ def asset(site: Here, key: str, drop: str = "") -> Response:
         return RedirectResponse(link("/data", family=family))
     stage = site.home.look().stage(key)
     made = stage.chosen(drop)[0] if stage.outputs else None
-    pictures = list(_pictures(made.folder)) if made else []
+    pictures = list(_pictures(made, site)) if made else []
     trainings = [one.folder for one in stage.statuses if one.folder and stage.asset.is_training]
     labels = read_labels(site.home.uri)
     begun = (TrainingSnapshot(folder, get_title(folder, labels)) for folder in trainings)
@@ -216,7 +217,7 @@ def cover(site: Here, key: str, drop: str = "", name: str = "") -> Response:
     Without a name, return the most informative image, which Dagster's UI embeds.
     """
     stage = site.home.look().stages.get(key)
-    pictures = _pictures(stage.chosen(drop)[0].folder) if stage and stage.outputs else {}
+    pictures = _pictures(stage.chosen(drop)[0], site) if stage and stage.outputs else {}
     if uri := pictures.get(name or next(iter(pictures), "")):
         return Response(
             storage.read_bytes(uri), media_type="image/webp" if uri.endswith("webp") else "image/png"
@@ -226,5 +227,6 @@ def cover(site: Here, key: str, drop: str = "", name: str = "") -> Response:
     return Response(_NO_PICTURE, media_type="image/svg+xml")
 
 
-def _pictures(folder: str) -> dict[str, str]:
-    return dict(sorted(Output(folder).pictures().items(), key=lambda pair: not pair[0].startswith(FIRST)))
+def _pictures(made: Made, site: Site) -> dict[str, str]:
+    previews = open_previews(site.home.look().project, made.asset, made.folder)
+    return dict(sorted(previews.items(), key=lambda pair: not pair[0].startswith(FIRST)))

@@ -17,12 +17,17 @@ from tests.waiting import child_process, wait_until
 
 from nextscale.assets.execution.build import asset_key, build_assets
 from nextscale.assets.execution.sources import report_drops
+from nextscale.assets.graph import job_assets
 from nextscale.assets.home.locate import current_drops
+from nextscale.assets.home.previews import open_previews
 from nextscale.assets.home.project import Project
 from nextscale.assets.planner.plan import StageResult, materialize_stale, statuses
 from nextscale.infra.config.settings import prepare_dagster_home
 from nextscale.infra.errors import UserError
+from nextscale.infra.outputs.manifest import Output
 from nextscale.infra.reporter import SilentReporter
+from nextscale.jobs.curate.catalogue import read_catalogue
+from nextscale.jobs.curate.t2i.show import draw_filtered
 
 Curated = tuple[Project, dg.DagsterInstance, list[StageResult]]
 STAGES = ["scored", "filtered", "topics", "balanced", "deduplicated", "captioned"]
@@ -80,6 +85,20 @@ def test_pictures_come_first_and_json_last(curated: Curated) -> None:
     assert isinstance(last[1], dg.JsonMetadataValue)
 
 
+def test_previews_are_drawn_when_they_are_opened_and_without_forgotten_records(curated: Curated) -> None:
+    project, _, results = curated
+    (asset,) = (one for one in job_assets(project.recipe) if one.key == "t2i/filtered")
+    folder = results[1].folder
+    assert not Output(folder).pictures()
+    previews = open_previews(project, asset, folder)
+    assert {"funnel", "kept"} <= previews.keys()
+    written = Path(previews["kept"]).stat().st_mtime_ns
+    assert open_previews(project, asset, folder) == previews
+    assert Path(previews["kept"]).stat().st_mtime_ns == written
+    forgotten = read_catalogue(folder)["sample_id"].to_pylist()
+    assert dict(draw_filtered(folder, {"t2i/scored": [results[0].folder]}, forgotten)).keys() == {"funnel"}
+
+
 def test_a_second_walk_does_nothing(curated: Curated) -> None:
     project, instance, results = curated
     before = len(instance.get_runs())
@@ -98,15 +117,12 @@ def test_statuses_tell_made_from_missing(curated: Curated) -> None:
     assert found["tokenizer/joint", None] == "missing"
 
 
-def test_a_page_shows_counts_reasons_columns_and_pictures(curated: Curated) -> None:
+def test_a_page_shows_counts_reasons_and_columns(curated: Curated) -> None:
     _, instance, results = curated
     event = latest(instance, asset_key("t2i/filtered"), "t2i-0000")
     values = {name: value.value for name, value in event.metadata.items()}
     assert values["in"] == values["kept"] + values["rejected"] + values["errored"] == 60
     assert values["path"] == results[1].folder
-    pictures = [str(value) for name, value in values.items() if name.startswith("picture: ")]
-    assert pictures
-    assert all("](data:image/" in text and len(text) < 150_000 for text in pictures)
     columns = {column.name for column in values["dagster/column_schema"].columns}
     assert {"sample_id", "source", "status", "reason", "entropy"} <= columns
     tags = event.tags or {}

@@ -10,9 +10,7 @@ from fastapi import FastAPI
 from fastapi.testclient import TestClient
 from PIL import Image
 
-from nextscale.infra.outputs.manifest import Output
-from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.curate.t2i.topics import _show_subtopics
+from nextscale.jobs.curate.t2i.topics import count_subtopics
 from nextscale.pipelines.pages.data import composition
 from nextscale.pipelines.pages.site import Site
 
@@ -44,12 +42,11 @@ def shares(client):
 
 
 @pytest.mark.integration
-def test_shares_on_both_levels_are_summed_over_drops(tmp_path):
+def test_shares_on_both_levels_are_summed_over_drops():
     rows = pa.table(
         {"topic": ["animal", "animal", "animal", "<b>$"], "subtopic": ["pet", "pet", "bird", None]}
     )
-    first = _show_subtopics(Output(str(tmp_path)), SilentReporter(), rows, "Topics")
-    assert list(Output(str(tmp_path)).pictures()) == ["subtopics"]
+    first = count_subtopics(rows)
     tasks = {"tasks": {"add": {"kept": 2}, "move": {"kept": 1}, "zoom": {"kept": 1}, "text": {"kept": 0}}}
     client = client_of(
         {"t2i/balanced": [first, {"subtopics": {"animal": {"bird": 4}}}], "edit/mixed": [tasks]}

@@ -18,9 +18,8 @@ import pyarrow as pa
 import pyarrow.compute as pc
 
 from nextscale.infra.job import JobSpec, only_input
-from nextscale.infra.outputs.manifest import Manifest, Output, read_manifest
+from nextscale.infra.outputs.manifest import Manifest, read_manifest
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.common.charts.sheets import contact_sheet
 from nextscale.jobs.common.runtime.array_steps import ArraySteps, open_array_steps
 from nextscale.jobs.curate.catalogue import (
     kept_rows,
@@ -34,8 +33,6 @@ from nextscale.jobs.curate.catalogue import (
 from nextscale.jobs.curate.classes import read_classes
 from nextscale.jobs.curate.pictures.embeddings import stack_embeddings
 from nextscale.jobs.curate.pictures.neighbour_index import Ints, Metric, NeighbourIndex, Vectors, quantise
-from nextscale.jobs.curate.pictures.thumbnails import thumbnails_of
-from nextscale.jobs.curate.show import sample, show
 from nextscale.jobs.curate.stages import publish_decided
 from nextscale.jobs.curate.t2i.main_subject.columns import (
     CROP,
@@ -46,9 +43,7 @@ from nextscale.jobs.curate.t2i.main_subject.columns import (
     SUFFIX,
     TYPICALITY,
 )
-from nextscale.jobs.curate.t2i.main_subject.crop import outline_crop
 from nextscale.jobs.curate.t2i.settings import TypicalSettings
-from nextscale.jobs.curate.t2i.show import SHEET_PICTURES, show_decided
 
 ATYPICAL = "atypical"
 
@@ -92,10 +87,7 @@ def run(spec: JobSpec[TypicalSettings], report: Reporter) -> Manifest:
     with open_array_steps(spec, report) as steps:
         catalogue = _apply_quotas(catalogue, embeddings_ND, classes, spec.settings.max_images, steps)
     _report_empty_classes(report, catalogue, classes)
-    output, scored = Output(spec.output), only_input(spec, "t2i/scored")
-    show_decided(output, report, catalogue, scored, lambda row: f"{row[TYPICALITY]:.2f}")
     cropped = kept_rows(catalogue).filter(pc.field(CROP[-1]).is_valid())
-    _show_crops(output, report, cropped, scored)
     catalogue = merge([catalogue, changed]) if len(changed) else catalogue
     return publish_decided(spec, report, catalogue, folder, {"cropped": len(cropped)}, "images")
 
@@ -199,11 +191,3 @@ def _report_empty_classes(report: Reporter, catalogue: pa.Table, by_name: Mappin
             f"No photo is kept from {len(empty):,} of {len(classes):,} folders. "
             f"Raise curation.t2i.main_subject.max_images to at least {len(classes)}, or merge folders."
         )
-
-
-def _show_crops(output: Output, report: Reporter, cropped: pa.Table, scored: str) -> None:
-    if rows := sample(cropped, SHEET_PICTURES):
-        thumbnails = thumbnails_of(scored, rows)
-        images = [outline_crop(thumbnails[row["source"]], row) for row in rows]
-        labels = [f"{row[PROMINENCE]:.2f}" for row in rows]
-        show(output, report, "crops", contact_sheet(images, labels, title="Crops, with their prominence"))

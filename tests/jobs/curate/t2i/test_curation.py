@@ -15,6 +15,7 @@ from nextscale.infra.outputs.document import ImageSegment, TextSegment
 from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.pictures.settings import Embedding, Filters
+from nextscale.jobs.curate.t2i import show
 from nextscale.jobs.curate.t2i.settings import Balance, Selection, T2ICuration
 from nextscale.jobs.ingest.sources.settings import FolderSource, ParquetSource, ScenesSource
 
@@ -118,8 +119,13 @@ def test_other_thresholds_work_on_stored_scores_alone(
 
 
 def test_pictures_to_look_at(finished: dict[str, str]) -> None:
+    assert not [folder for folder in finished.values() if Path(folder, "pictures").exists()]
+    inputs = {"t2i/scored": [finished["scored"]]}
     names = {
-        name: {p.stem for p in (Path(folder) / "pictures").glob("*")} for name, folder in finished.items()
+        name: dict(
+            getattr(show, f"draw_{name.replace('balanced', 'topics')}")(finished[name], inputs, ())
+        ).keys()
+        for name in ("scored", "filtered", "topics", "balanced", "captioned")
     }
     assert names["scored"] == {"reasons", "scored"}
     assert {"funnel", "kept", "rejected-small", "rejected-near_duplicate"} <= names["filtered"]

@@ -17,6 +17,7 @@ from nextscale.jobs.curate.pictures.embeddings import read_embeddings
 from nextscale.jobs.curate.pictures.settings import Captions, Embedding
 from nextscale.jobs.curate.t2i.select import select
 from nextscale.jobs.curate.t2i.settings import Selection, T2ICuration
+from nextscale.jobs.curate.t2i.show import draw_selected
 from nextscale.jobs.ingest.sources.settings import FolderSource
 
 ANGLES = {"a": 0.0, "b": 0.05, "c": 0.9, "d": 0.02, "e": 3.0}
@@ -103,5 +104,5 @@ def test_the_job_decides_by_what_is_stored(
     assert reasons(read_catalogue(folders["selected"])) == expected
     assert 1 <= manifest.counts.rejected["embedding_duplicate"] <= 5
     assert manifest.counts.total == len(sources)
-    names = {path.stem for path in (tmp_path / "selected" / "pictures").iterdir()}
+    names = dict(draw_selected(folders["selected"], {"t2i/scored": [folders["scored"]]}, ())).keys()
     assert names == {"kept", "rejected-embedding_duplicate"}
