@@ -41,7 +41,7 @@ from nextscale.pipelines.workspace.models.series import with_end_values
 
 PARTS = ("Curation", "Tokens", "Training", "Benchmarks")
 
-FIRST = ("kept", "documents", "samples", "reconstruct", "decoded", "before", "loss")
+FIRST = ("kept", "captioned", "documents", "samples", "reconstruct", "decoded", "before", "loss")
 """The name prefixes of the most informative preview images, which are shown first."""
 
 _ACTIVE = [dg.DagsterRunStatus.QUEUED, dg.DagsterRunStatus.STARTING, dg.DagsterRunStatus.STARTED]
