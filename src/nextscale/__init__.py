@@ -23,6 +23,8 @@ if not os.path.isdir(os.path.join(__path__[0], "jobs")):
 # which comes with torch, reads this variable when torch is loaded.
 if "OMP_WAIT_POLICY" not in os.environ:
     os.environ.setdefault("GOMP_SPINCOUNT", "1000")
+# The threads of NumPy's OpenBLAS spin for 2**26 cycles by default, after loading and after every product.
+os.environ.setdefault("OPENBLAS_THREAD_TIMEOUT", "16")
 
 # Libraries read these variables when they load, and nextscale's modules load them only after this line.
 os.environ.update(import_module("nextscale.infra.system.telemetry").list_opt_outs())

@@ -8,7 +8,7 @@ has mirrored it back.
 Callers pass small copies, of about 256 pixels a side; each step then takes a few milliseconds. The results
 are deterministic, because OpenCV's RANSAC starts every call from the same seed.
 
-Shapes: H, W pixels; N keypoints; M matches; B bits of a descriptor. A point is (x, y), in pixels.
+Shapes: H, W pixels; N keypoints; M matches. A point is (x, y), in pixels.
 """
 
 from __future__ import annotations
@@ -99,15 +99,14 @@ def estimate_alignment(source: Features, target: Features) -> Alignment | None:
 def match_descriptors(source_N32: Pixels, target_N32: Pixels) -> tuple[Rows, Rows]:
     """Return the rows [M] of the descriptors that are each other's nearest by Hamming distance.
 
-    The matches are those of OpenCV's `BFMatcher` with `crossCheck`, which is several times slower. The
-    product of two vectors of signs is an exact integer that falls as their distance grows.
+    The matches are those of OpenCV's `BFMatcher` with `crossCheck`, which is several times slower.
     """
-    source_NB, target_NB = (
-        np.unpackbits(one, axis=1) * np.float32(2) - 1 for one in (source_N32, target_N32)
-    )
-    products_NN = source_NB @ target_NB.T
-    nearest_N = products_NN.argmax(axis=1)
-    sources_M = np.flatnonzero(products_NN.argmax(axis=0)[nearest_N] == np.arange(len(nearest_N)))
+    distances_NN = np.zeros((len(source_N32), len(target_N32)), np.uint16)
+    words = (np.ascontiguousarray(one).view(np.uint64).T.copy() for one in (source_N32, target_N32))
+    for source_N, target_N in zip(*words, strict=True):
+        distances_NN += np.bitwise_count(source_N[:, None] ^ target_N)
+    nearest_N = distances_NN.argmin(axis=1)
+    sources_M = np.flatnonzero(distances_NN.argmin(axis=0)[nearest_N] == np.arange(len(nearest_N)))
     return sources_M, nearest_N[sources_M]
 
 
