@@ -14,7 +14,9 @@ from typing import Any, TypeVar
 import numpy as np
 import numpy.typing as npt
 
+from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
+from nextscale.infra.hardware.gpu_presence import may_have_gpu
 from nextscale.infra.job import JobSpec, Resources
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import Output, Receipt
@@ -87,7 +89,13 @@ class ArraySteps:
 
 @contextmanager
 def open_array_steps(spec: JobSpec[Any], report: Reporter) -> Iterator[ArraySteps]:
-    """Yield a runner that uses a job's workers, and remove its files once the block has succeeded."""
+    """Yield a runner that uses a job's workers, and remove its files once the block has succeeded.
+
+    Raises:
+        UserError: the recipe asks for a search on a GPU, and this machine has none.
+    """
+    if spec.inference.search_on_gpu and not may_have_gpu():
+        raise UserError("this machine has no GPU", "inference.search_on_gpu", "Set it to false")
     scratch = storage.join(spec.output, "steps")
     resources = Resources(workers=spec.resources.workers, stage=spec.resources.stage)
     cache = spec.cache and spec.partition and storage.join(spec.cache, "drops-1", spec.partition)

@@ -75,6 +75,7 @@ def test_the_index_of_a_large_class_gives_the_typicality_of_comparing_all_pairs(
     embeddings_ND, prominences_N = embed_varieties(rng.geometric(0.5, 600).clip(max=7)), rng.random(600)
     exact_N = measure_typicality(embeddings_ND, prominences_N)
     monkeypatch.setattr(typical, "MAX_EXACT", 0)
+    monkeypatch.setattr(neighbour_index, "MAX_EXHAUSTIVE", 0)
     assert 0 < np.abs(measure_typicality(embeddings_ND, prominences_N) - exact_N).max() < 0.001
     monkeypatch.setattr(neighbour_index, "COMPARED", 8)
     assert np.abs(measure_typicality(embeddings_ND, prominences_N) - exact_N).max() > 0.01
