@@ -47,6 +47,18 @@ fit:
         reinforcement.steps: 10
         reinforcement.compare.samples: 16
         evaluation.samples_per_prompt: 1
+    one_stage:         # Both stages would read the same packs. Setting any key of the first one keeps them apart.
+      assumes: [stages.pretrain_small]
+      values:
+        stages.pretrain_small: null
+        stages.pretrain_large.readings.mean: 4
+        stages.pretrain_large.readings.max: {t2i: 12, understanding: 12}
+        stages.pretrain_large.readings.min_steps: 30
+        stages.pretrain_large.warmup_steps: 10
+    one_short_stage:
+      when: {device: cpu, cluster: false}
+      assumes: [stages.pretrain_small]
+      values: {stages.pretrain_large.readings.max_steps: 230}
     no_grpo:           # The 10 steps that a CPU has time for hardly help. Setting any key of the section adds them.
       when: {device: cpu, cluster: false}
       assumes: [reinforcement]

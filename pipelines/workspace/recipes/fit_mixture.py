@@ -43,7 +43,10 @@ def mix_sources(draft: Draft, facts: Facts) -> dict[str, Any]:
         keys = facts.recognised_sources.get(family, defaults)
         settings |= {f"sources.{family}.{key}": value for key, value in keys.items()}
     stages = draft.written.get("stages")
+    applied = [part for name, part in draft.parts.items() if name not in draft.left_out]
     for stage in stages if isinstance(stages, dict) else ():
+        if any(part.get(f"stages.{stage}", ...) is None for part in applied):
+            continue  # A mixture would bring back a stage that a rule has left out.
         own = _limit_families(weights, section.stage_families.get(stage))
         settings[f"stages.{stage}.mixture"] = own
         # A family without data cannot be selected from.
