@@ -13,6 +13,7 @@ import os
 import re
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
+from fnmatch import fnmatch
 from functools import partial
 from logging import ERROR
 from pathlib import Path
@@ -154,6 +155,27 @@ def commit_of(name: str) -> str:
         if not cached:
             raise
         return max(cached, key=lambda one: one.stat().st_mtime_ns).name
+
+
+def count_missing_bytes(name: str) -> int | None:
+    """Return the size of a hub model's weights: 0 if they are cached, and None if it is unknown."""
+    repository, path, _ = split_name(name)
+    try:
+        commit = commit_of(name)
+        if (cached := _cache_path(name, commit)).is_file() or _has_weights(cached):
+            return 0
+        with _explain_hub_errors(name):
+            files = list(huggingface_hub.list_repo_tree(repository, revision=commit, recursive=True))
+    except UnavailableError:
+        return None
+    others = (
+        "diffusion_pytorch_model.safetensors",
+        "*/diffusion_pytorch_model.safetensors",
+        "open_clip*.safetensors",
+    )
+    patterns = [glob.escape(path), *(os.path.join(path, one) for one in (*_WEIGHTS, *others))]
+    sizes = {one.path: one.size for one in files if isinstance(one, huggingface_hub.RepoFile)}
+    return sum(size for file, size in sizes.items() if any(fnmatch(file, one) for one in patterns)) or None
 
 
 def find_replacement_commit(name: str, commit: str) -> str | None:

@@ -22,6 +22,9 @@ TABLE_14_STEPS = (1, 2, 3, 4, 5, 6, 7, 8, 10, 12, 14, 16, 20, 24, 28, 32, 48, 64
 For any aspect ratio, the grid of scale k is the finest grid times the k-th of these sides (n_k) over 64.
 """
 
+_STEPS = (*TABLE_14_STEPS, 128)
+"""The steps with one beyond the paper's, which gives 1,024 pixels to a tokenizer with cells of 8 pixels."""
+
 TABLE_14_FINAL_GRIDS: tuple[Grid, ...] = (
     (32, 128), (32, 124), (32, 120), (32, 116), (36, 112), (36, 104), (36, 108), (40, 100), (40, 96),
     (44, 92), (44, 88), (44, 84), (48, 84), (48, 80), (52, 76), (52, 72), (56, 72), (56, 68),
@@ -99,15 +102,16 @@ def _grid(final: Grid, step: int) -> Grid:
 def table14(scales: int, cell: int = 16) -> tuple[ScaleSchedule, ...]:
     """Return the schedules of the paper's Table 14, one per aspect ratio, cut to their first `scales` scales.
 
-    12 scales give the 256 level, 16 give 512, and 18 give 1024. Schedules are named after their last grid.
-    From 12 scales on there are 41 schedules. With fewer scales, several rows may end in the same grid, and
-    only the first is kept, so that names stay unique.
+    With cells of 16 pixels, 12 scales give the 256 level, 16 give 512, and 18 give 1024. A 19th scale doubles
+    the table's last grid. Schedules are named after their last grid. From 12 scales on there are 41
+    schedules. With fewer scales, several rows may end in the same grid, and only the first is kept, so that
+    names stay unique.
     """
-    if not 1 <= scales <= len(TABLE_14_STEPS):
-        raise ValueError(f"Table 14 can be cut to 1 to {len(TABLE_14_STEPS)} scales, not {scales}")
+    if not 1 <= scales <= len(_STEPS):
+        raise ValueError(f"Table 14 can be cut to 1 to {len(_STEPS)} scales, not {scales}")
     by_last: dict[Grid, ScaleSchedule] = {}
     for final in TABLE_14_FINAL_GRIDS:
-        grids = tuple(_grid(final, step) for step in TABLE_14_STEPS[:scales])
+        grids = tuple(_grid(final, step) for step in _STEPS[:scales])
         height, width = grids[-1]
         name = f"table14-{scales}/{height}x{width}"
         by_last.setdefault(grids[-1], ScaleSchedule(name, grids, cell))

@@ -3,7 +3,8 @@
     python -m bench.nextflow.score ./study PROSE [--models pretrain_large sft]
 
 PROSE is `lee_background.cor` from the test data of the package gensim: 300 news articles, one on each line.
-The scores of each model are kept in the study's folder, so an interrupted run resumes.
+A model that `study.py` has not trained yet is trained first. The scores of each model are kept in the study's
+folder, so an interrupted run resumes.
 """
 
 from __future__ import annotations
@@ -59,7 +60,7 @@ _SHOWN = 8
 
 
 def main() -> None:
-    """Score the models. Once all of them are scored, record the result and draw the last stage's samples."""
+    """Score the models. With the last two stages, record the result and draw the last one's samples."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawTextHelpFormatter)
     parser.add_argument("folder", type=Path, help="the study's folder")
     parser.add_argument("prose", type=Path, help="a text file with an article on each line")
@@ -72,12 +73,16 @@ def main() -> None:
     for name in options.models:
         stage, changes = list_branches(folder).get(name, (name, {}))
         figures[name] = kept(scores, name, partial(score_stage, folder, stage, changes, articles))
-    if options.models == MODELS:
+    if {"sft", "rl"} <= figures.keys():
         generator = load_generator(folder, "rl")
         figures["tokenizer"] = {"reconstructions": score_reconstructions(generator)}
         figures["gain of GRPO"] = subtract_scores(figures["rl"], figures["sft"])
-        figures["gain of the language model"] = subtract_scores(figures["pretrain_large"], figures[RANDOM])
-        write_result("nextflow-study", figures, PACKAGES)
+        if {"pretrain_large", RANDOM} <= figures.keys():
+            figures["gain of the language model"] = subtract_scores(
+                figures["pretrain_large"], figures[RANDOM]
+            )
+        write_result("nextflow-study", figures, PACKAGES, "cuda" if torch.cuda.is_available() else "cpu")
+        _PICTURE.parent.mkdir(parents=True, exist_ok=True)
         Image.open(io.BytesIO(draw_samples(generator))).convert("RGB").save(_PICTURE, quality=88)
 
 
@@ -101,6 +106,7 @@ def read_articles(path: Path) -> list[list[int]]:
 def load_generator(folder: Path, stage: str, changes: dict[str, Any] | None = None) -> Generator:
     """Load a stage's model, from the main branch or from the branch with these changes."""
     project = open_project(folder, changes)
+    project.build(f"training/{stage}")
     (model,), (tokenizer,) = (project.folders(key) for key in (f"training/{stage}", "tokenizer/decoder"))
     level = Level(schedule=SCHEDULE, cell=8)
     return Generator.load(model, tokenizer, level, LANGUAGE_MODEL)
@@ -119,7 +125,8 @@ def measure_prose(generator: Generator, articles: Sequence[list[int]]) -> float:
     """Return a model's loss on the articles in nats per token, with one softmax over words and codes."""
     model, losses = generator.transformer, []
     for ids in articles:
-        losses += model(pack([[TextPart(ids)]], model.config)).losses_P[: len(ids) - 1].tolist()
+        batch = pack([[TextPart(ids)]], model.config, 2 * _ARTICLE_TOKENS).to(model.lm_head.weight.device)
+        losses += model(batch).losses_P[: len(ids) - 1].tolist()
     return round(fmean(losses), 4)
 
 

@@ -4,7 +4,8 @@
     python -m bench.nextflow.score ./study PROSE
 
 The settings below are all that differs from the recipe. The branches share the study's home, and reuse every
-output that their changes do not affect. An interrupted run resumes.
+output that their changes do not affect. A GPU trains on about 20 times as many tokens as a CPU, with the
+recipe's optimizer and rates for a GPU. An interrupted run resumes.
 """
 
 from __future__ import annotations
@@ -73,6 +74,17 @@ _SIZES: dict[str, Any] = {
     **{f"stages.{name}.checkpoint_every": 100 for name in STEPS},
     **{f"stages.{name}.packing.held_out": 0.005 for name in STEPS},
 }
+_GPU_STEPS = {"alignment": 60, "pretrain_small": 10, "pretrain_large": 1400, "continued": 10, "sft": 700}
+_GPU_SIZES: dict[str, Any] = {
+    "model.pretrained": LANGUAGE_MODEL,
+    "replay.texts.count": 4096,
+    "stages.pretrain_small.warmup_steps": 5,
+    "reinforcement.steps": 40,
+    "reinforcement.prompts_per_step": 8,
+    "reinforcement.checkpoint_every": 100,
+    **{f"stages.{name}.steps": steps for name, steps in _GPU_STEPS.items()},
+    **{f"stages.{name}.checkpoint_every": 700 for name in STEPS},
+}
 
 _ALL_WEIGHTS = {"trainable": "all", "lora": None, "optimizer": "adamw", "learning_rate": 3e-4}
 _PRETRAINING = ("pretrain_small", "pretrain_large")
@@ -95,7 +107,8 @@ def open_project(folder: Path, changes: dict[str, Any] | None = None) -> nextsca
     _write_random_model(folder / "random-weights")
     names = {"t2i": "images", "edit": "edits", "subject": "subjects"}
     sources = {f"sources.{family}.uri": str(folder / "data" / name) for family, name in names.items()}
-    return nextscale.Project("nextflow", folder / "home", sources | _DATA | _SIZES | (changes or {}))
+    sizes = _SIZES | _GPU_SIZES if torch.cuda.is_available() else _SIZES
+    return nextscale.Project("nextflow", folder / "home", sources | _DATA | sizes | (changes or {}), fit=64)
 
 
 def _write_random_model(folder: Path) -> None:

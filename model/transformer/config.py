@@ -69,7 +69,8 @@ class TransformerConfig:
     norm_epsilon: float = 1e-6
     tie_embeddings: bool = False
     """Whether the input embedding and the output head share their weights for text tokens."""
-    max_scales: int = 18
+    max_scales: Option[int] = 18
+    """The maximum number of scales of an image, each of which has an embedding."""
     coordinate_range: float = 64.0
     """The range that the RoPE coordinates of every image grid span (C in eq. 1)."""
     rope_axes: RopeAxes = "interleaved"
@@ -96,8 +97,8 @@ class TransformerConfig:
     Without this, the rest of the document does not see the image's finest codes. With it, such documents are
     about twice as long.
     """
-    max_positions: int = 32_768
-    """The maximum number of positions in a document."""
+    max_positions: Option[int] = 32_768
+    """The maximum number of positions in a generated document, with its prompt."""
     dialogue: bool = False
     """Whether the model was last trained on dialogues, so that prompts need the tokenizer's chat markers."""
     prefix_scales: int = 0

@@ -8,7 +8,7 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Mapping, Sequence
-from dataclasses import asdict, replace
+from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Annotated, Any, Literal
 
@@ -30,7 +30,10 @@ from nextscale.pipelines.cli.arguments.options import (
     UnsetOption,
     apply_folder,
 )
+from nextscale.pipelines.cli.formatting.plan_detail import print_detail
 from nextscale.pipelines.cli.formatting.plan_memory import hardware_for, plan_memory
+from nextscale.pipelines.cli.formatting.plan_report import PlanReport, sum_estimates
+from nextscale.pipelines.cli.formatting.plan_summary import print_summary
 from nextscale.pipelines.workspace.disk_forecast import warn_about_space
 from nextscale.pipelines.workspace.work_estimate import describe_this_machine, fill_in_cluster, recipe_work
 
@@ -43,21 +46,9 @@ if TYPE_CHECKING:
     from nextscale.jobs.plan.estimate.work import Work
     from nextscale.pipelines.workspace.home import Workspace
 
-PAPER_TOKENS = {
-    "training/alignment": 0.01e12,
-    "training/pretrain_256": 3.4e12,
-    "training/pretrain_512": 1.8e12,
-    "training/pretrain_1024": 0.2e12,
-    "training/continued": 0.2e12,
-    "training/sft": 0.02e12,
-}
-"""The number of training tokens of each stage in the paper (Table 2)."""
-PAPER_GPUS, PAPER_SPEED = 1024, 2517.4
-"""The paper's number of GPUs (Section 4), and its tokens per second per GPU in `pretrain_512` (Table 3)."""
 CORES_PER_GPU = 12
 ASSUMED_IMAGES = 100_000
 """The number of images that a plan assumes if a shipped recipe is given no image folder."""
-SUMMED = ("cpu_hours", "gpu_hours", "bytes", "seconds", "money", "serial_seconds")
 _ENABLED_BY: dict[str, str] = {spec.name: spec.enabled_by for spec in FAMILY_SPECS}
 
 
@@ -115,30 +106,34 @@ def plan(
     unset: UnsetOption = None,
     folder: FolderArgument = None,
     family: FolderFamilyOption = None,
+    verbose: Annotated[
+        bool,
+        typer.Option(
+            "--verbose", "-v", help="Show each asset's time and memory, the steps, and all assumptions."
+        ),
+    ] = False,
     context: typer.Context = None,  # type: ignore[assignment]  # Typer needs the plain class.
 ) -> None:
-    """Estimate a recipe's records, tokens, compute, memory, storage, time and cost, without running it.
+    """Estimate a recipe's time, memory, downloads, storage and cost, without running it.
 
     The command checks the pretrained models, lists the sources, curates a few records, and times the
-    networks on this machine. It names the three slowest steps, and how to shorten each. For assets that the
-    home has already built, it uses what those runs measured, and shows the actual time beside the estimate.
+    networks on this machine. It shows each phase, and names the slowest step and how to shorten it. For
+    assets that the home has already built, it uses what those runs measured.
     To plan for data that you do not have yet, use the recipe's `expected` section. If a shipped recipe is
     given no image folder, 100,000 images are assumed.
 
-    The plan gives each stage's steps. For a stage with `readings`, it adds how often each family is read.
+    `--verbose` and `--json` give each asset's estimate, beside its actual time if it has run. They also give
+    each stage's steps, how often it reads each family, and the extra cost of each variant and seed.
 
     With `--card` or `--gpus`, a recipe with a fit gets the resolution, model, steps and workers that a run on
     that hardware would choose.
-
-    With `variants` or `seeds`, the first table covers the first run, and a second table shows the extra cost
-    of each further run.
 
     Examples:
 
     - `nextscale plan ./data`: what `nextscale run ./data` would take
     - `nextscale plan --recipe folder --set sources.t2i.uri=./holiday`
     - `nextscale plan --recipe folder --set expected.t2i.count=1e6 --cpus 64`
-    - `nextscale plan --recipe one-gpu --set sources.t2i.uri=./holiday --card RTX-4090`
+    - `nextscale plan ./data --recipe nextflow --card RTX-4090`
     - `nextscale plan --recipe paper-7b --gpus 1024 --runs 200 --gpu-price 2 --storage-price 21`
     """
     from rich.console import Console
@@ -157,7 +152,7 @@ def plan(
         from nextscale.jobs.plan.estimate.hours import Cluster, assume_tflops, estimate
         from nextscale.jobs.plan.estimate.rates import read_rates
 
-        unchecked = _check_models(workspace)
+        unchecked, downloads = _check_models(workspace)
         rates = read_rates()
         planned, notes = apply_pins(workspace.home, workspace.recipe), list[str]()
         works, memory = recipe_work(workspace.recipe, rates, workspace.home, notes), None
@@ -179,40 +174,31 @@ def plan(
         rows = rows if tflops else _apply_measured_times(workspace, rows, works, took, cluster)
         by_run = _estimate_runs(workspace, rows, cluster, rates, memory.hardware if memory else None)
         warnings = [*unchecked, *_warnings(workspace), *(memory.warnings if memory else ()), *guesses]
-    readings = {work.step.key: work.readings for work in works if work.readings}
-    steps = {work.step.key: work.steps for work in works if work.step.job == "train.run"}
-    warnings += [line for one in readings.values() for line in one.warnings]
-    built = {} if workspace.recipe.expected else took  # With `expected`, the plan is for other data.
+    warnings += [line for work in works if work.readings for line in work.readings.warnings]
     if _is_this_machine(cluster, workspace):
+        built = {} if workspace.recipe.expected else took  # With `expected`, the plan is for other data.
         warnings += warn_about_space(
             workspace, works, {one.asset: 1 for one in rows if one.asset not in built}
         )
-    slowest = _list_slowest(rows, works)
+    report = PlanReport(
+        workspace,
+        cluster,
+        rates,
+        works,
+        rows,
+        took,
+        by_run,
+        memory,
+        downloads,
+        notes,
+        warnings,
+        tflops is None,
+        storage_price,
+    )
     if as_json:
-        assets = [asdict(row) | {"took_seconds": took.get(row.asset)} for row in rows]
-        where = asdict(cluster) | {"tflops_assumed": tflops is None}
-        total = _total(rows)
-        whole = total | {"storage_monthly": total["bytes"] / 1e12 * storage_price}
-        found = {"cluster": where, "assets": assets, "total": whole, "warnings": warnings}
-        found |= {"slowest": slowest, "notes": notes, "steps": steps}
-        found["readings"] = {key: {"steps": one.steps, "times": one.times} for key, one in readings.items()}
-        print(json.dumps(found | {"memory": memory and memory.as_json(), "runs": by_run}))
+        print(json.dumps(report.as_json()))
         return
-    total = _print_tables(workspace.recipe.name, cluster, rows, took, by_run, tflops is None)
-    if monthly := total["bytes"] / 1e12 * storage_price:
-        print(f"storage: {monthly:,.2f} more per month")
-    _print_slowest(slowest, total["seconds"])
-    _print_serial_work(rows, cluster.runs if any(work.jobs > 2 for work in works) else 1)
-    _print_basis(rows, cluster, rates, tflops is None)
-    lengths = [f"{key}: {line}" for key, one in readings.items() for line in one.lines]
-    lengths += [f"{key}: {n:,} step{'s' * (n != 1)}" for key, n in steps.items() if key not in readings]
-    for line in (*notes, *workspace.fit_note.splitlines(), *workspace.notes, *lengths):
-        print(line)
-    _print_comparison(rows, works, built, cluster)
-    if memory:
-        memory.print()
-    if PAPER_TOKENS.keys() <= {row.asset for row in rows}:
-        _print_paper(rows)
+    (print_detail if verbose else print_summary)(report)
     for line in warnings:
         print(f"warning: {line}")
 
@@ -323,24 +309,26 @@ def _estimate_runs(
             by_variant[run.variant] = [estimate(work, cluster, rates) for work in works]
         own = [row for row in by_variant[run.variant] if row.asset in keys]
         about = {"variant": run.variant, "seed": run.recipe.training_seed, "assets": len(own)}
-        found.append({**about, **_total(own)})
+        found.append({**about, **sum_estimates(own)})
     return found
 
 
-def _total(rows: Sequence[Estimate]) -> dict[str, float]:
-    return {name: sum(getattr(row, name) for row in rows) for name in SUMMED}
+def _check_models(workspace: Workspace) -> tuple[list[str], dict[str, int | None]]:
+    """Raise an error for models that a run would reject.
 
-
-def _check_models(workspace: Workspace) -> list[str]:
-    """Raise an error for models that a run would reject. Return warnings for those it cannot check."""
-    from nextscale.assets.execution.model_check import check_models_of
+    Returns:
+        A warning for each model that cannot be checked, and the bytes of each model that is not cached.
+    """
+    from nextscale.assets.execution.model_check import check_models_of, settings_of
     from nextscale.assets.graph import job_assets
+    from nextscale.jobs.plan.preflight.model_checks import list_downloads
     from nextscale.pipelines.workspace.home import was_begun
 
     places = workspace.places() if was_begun(workspace.home) else []
     done = {one.asset.key for one in places} - {one.asset.key for one in places if not one.manifest}
     left = [asset for asset in job_assets(workspace.recipe) if asset.key not in done]
-    return check_models_of(workspace.project(), left, runs=False)
+    warnings = check_models_of(project := workspace.project(), left, runs=False)
+    return warnings, list_downloads(workspace.home, settings_of(project, left).values())
 
 
 def _resolve_cluster_size(
@@ -417,29 +405,6 @@ def _apply_measured_times(
     return changed
 
 
-def _list_slowest(rows: Sequence[Estimate], works: Sequence[Work]) -> list[dict[str, Any]]:
-    """Return the three assets that take longest, each with its limit and the advice for shortening it."""
-    from nextscale.jobs.plan.estimate.advice import advise_shortening
-
-    pairs = sorted(zip(rows, works, strict=True), key=lambda pair: -pair[0].seconds)[:3]
-    return [
-        {
-            "asset": row.asset,
-            "seconds": row.seconds,
-            "limit": row.limit,
-            "advice": advise_shortening(work, row),
-        }
-        for row, work in pairs
-    ]
-
-
-def _print_slowest(slowest: Sequence[Mapping[str, Any]], total: float) -> None:
-    print("\nslowest steps, and how to shorten them")
-    for one in slowest:
-        fraction = one["seconds"] / (total or 1)
-        print(f"  {one['asset']}, {_time(one['seconds'])} ({fraction:.0%}): {one['advice']}")
-
-
 def _warnings(workspace: Workspace) -> list[str]:
     """Return a plan's warnings: failed checks, filters that admit too small images, and unused families."""
     from nextscale.assets.checks.image_sizes import describe_low_size_limits
@@ -478,120 +443,3 @@ def _describe_unused_families(assets: Sequence[JobAsset]) -> list[str]:
         for family in unused
         if family != BASE_FAMILY  # The tokenizer and other families may be made from it.
     ]
-
-
-def _print_table(
-    kind: str, rows: Mapping[str, Mapping[str, Any]], total: Mapping[str, Any], gpu_title: str
-) -> None:
-    from nextscale.pipelines.api.console import make_console, start_table
-
-    lines = [{**row, kind: name} for name, row in (*rows.items(), ("total", total))]
-    columns = {
-        "assets": ("assets", _short),
-        "records": ("records", _short),
-        "tokens": ("tokens", _short),
-        "cpu_hours": ("CPU hours", _hours),
-        "gpu_hours": (gpu_title, _hours),
-        "bytes": ("storage", _bytes),
-        "money": ("money", _hours),
-        "seconds": ("time", _time),
-        "took": ("took", _time),
-    }
-    shown = {name: column for name, column in columns.items() if any(line.get(name) for line in lines)}
-    table = start_table((kind,), [title.replace(" ", "\n") for title, _ in shown.values()])
-    for line in lines:
-        cells = (show(line[name]) if line.get(name) else "" for name, (_, show) in shown.items())
-        table.add_row(line[kind], *cells, style="bold" if line is lines[-1] else None)
-    make_console().print(table)
-
-
-def _print_tables(
-    recipe: str,
-    cluster: Cluster,
-    rows: Sequence[Estimate],
-    took: Mapping[str, float],
-    runs: Sequence[Mapping[str, Any]],
-    assumed: bool,
-) -> dict[str, float]:
-    """Print the table of assets, and a table of variants and seeds if there are any. Return the totals."""
-    title = recipe + (f", run 1 of {len(runs)}," if runs else "")
-    print(f"{title} on {cluster.cpus:,} cores and {cluster.gpus:,} GPUs, asset by asset")
-    gpu_title, total = "GPU hours\nassumed" if assumed else "GPU hours", _total(rows)
-    lines = {row.asset: asdict(row) | {"took": took.get(row.asset)} for row in rows}
-    all_took = sum(took.values()) if len(took) == len(rows) else None
-    _print_table("asset", lines, total | {"took": all_took}, gpu_title)
-    if runs:
-        print(f"\nall {len(runs)} runs; each counts only the assets that no earlier run builds")
-        total = {name: sum(run[name] for run in runs) for name in SUMMED}
-        _print_table("run", {f"{run['variant']}, seed {run['seed']}": run for run in runs}, total, gpu_title)
-    return total
-
-
-def _print_serial_work(rows: Sequence[Estimate], runs: int) -> None:
-    if runs == 1:
-        return
-    longest = sorted(rows, key=lambda row: -row.serial_seconds)[:3]
-    parts = ", ".join(f"{row.asset} {_time(row.serial_seconds)}" for row in longest)
-    total = _time(_total(rows)["serial_seconds"])
-    print(f"with {runs} drops at a time; serial work, which more machines do not shorten: {total} ({parts})")
-
-
-def _print_basis(rows: Sequence[Estimate], cluster: Cluster, rates: Rates, assumed: bool) -> None:
-    from nextscale.jobs.plan.estimate.hours import ASSUMED_ANSWERS, OTHER_NETWORKS
-
-    print(f"\nCPUs: networks as timed on this machine; other speeds as on {rates.machine}")
-    print("records: from a sample; assumed to pass the filters that need a model or optical flow")
-    print(f"writing: {cluster.write_speed:,g} MB/s; see --write-speed")
-    if any(row.gpu_hours for row in rows):
-        print(f"GPUs: {cluster.tflops:g} TFLOP/s, {'assumed; see --tflops' if assumed else 'as given'}")
-        print(f"assumed: {OTHER_NETWORKS:.0%} of that outside training; {ASSUMED_ANSWERS:g} VLM responses/s")
-    for note in dict.fromkeys(row.note for row in rows if row.note):
-        print(f"{note} ({', '.join(row.asset for row in rows if row.note == note)})")
-
-
-def _print_comparison(
-    rows: Sequence[Estimate], works: Sequence[Work], took: Mapping[str, float], cluster: Cluster
-) -> None:
-    if not took:
-        return
-    planned, spent = sum(row.seconds for row in rows if row.asset in took), sum(took.values())
-    print(f"{len(took)} of {len(rows)} assets have run: planned {_time(planned)}, took {_time(spent)}")
-    for row, work in zip(rows, works, strict=True):
-        if work.step.job == "train.run" and work.step.gpus and row.asset in took:
-            reached = row.flops / 1e12 / took[row.asset] / min(cluster.gpus, work.workers)
-            print(f"{row.asset}, unless it was resumed, reached --tflops {reached:.3g}")
-
-
-def _print_paper(rows: Sequence[Estimate]) -> None:
-    from nextscale.pipelines.api.console import make_console, start_table
-
-    table = start_table(("compared with the paper",), ("tokens", "Table 2", "tokens/s/GPU", "Table 3"))
-    for row in rows:
-        if row.asset in PAPER_TOKENS and row.gpu_hours:
-            speed, known = row.tokens / row.gpu_hours / 3600, row.asset == "training/pretrain_512"
-            tokens = _short(row.tokens), _short(PAPER_TOKENS[row.asset])
-            table.add_row(row.asset, *tokens, f"{speed:,.0f}", f"{PAPER_SPEED:,.0f}" if known else "")
-    print()
-    make_console().print(table)
-    seconds = sum(PAPER_TOKENS.values()) / PAPER_SPEED / PAPER_GPUS
-    print(f"At the speed of Table 3, the paper's {PAPER_GPUS:,} GPUs need {_time(seconds)} for its tokens.")
-    print("The paper states neither its training time nor its GPU type.")
-
-
-def _short(number: float, units: Sequence[str] = ("", "k", "M", "B", "T")) -> str:
-    power = next((n for n in range(len(units)) if number < 999.5 * 1000**n), len(units) - 1)
-    return f"{number / 1000**power:.3g}{units[power]}" if power else f"{number:.0f}{units[0]}"
-
-
-def _bytes(number: float) -> str:
-    return _short(number, (" B", " kB", " MB", " GB", " TB", " PB"))
-
-
-def _hours(number: float) -> str:
-    return _short(number) if number >= 100 else f"{number:.{1 if number >= 1 else 3}f}"
-
-
-def _time(seconds: float) -> str:
-    units = {"days": 86_400, "h": 3600, "min": 60}
-    unit = next((name for name, length in units.items() if seconds >= 2 * length), "s")
-    return f"{seconds / units.get(unit, 1):,.1f} {unit}"

@@ -157,39 +157,11 @@ fit:
   needs:
     min_records: 100000
     instead: For usable images from less, use --recipe unified
-  pixels: [64, 128, 256]
+  pixels: [64, 128, 256, 512, 1024]
   max_cpu_pixels: 64
+  gpus_for_pixels: {512: 16, 1024: 128}
   rules:
-    pixels_128:
-      when: {pixels: [128]}
-      values:
-        levels.small.schedule: [1, 2, 3, 4, 6, 8]
-        levels.large.schedule: [1, 2, 3, 4, 6, 8, 12, 16]
-        reinforcement.scales: 6
-    pixels_256:
-      when: {pixels: [256]}
-      values:
-        levels.small.schedule: [1, 2, 3, 4, 6, 8, 12, 16]
-        levels.large.schedule: [1, 2, 3, 4, 6, 8, 12, 16, 32]
-        reinforcement.scales: 8
-        # As in the paper, only grids of over a thousand codes are reweighted (eq. 2). Small ones lose by it.
-        stages.pretrain_large.scale_reweight: 0.9
-        stages.continued.scale_reweight: 0.9
-        stages.sft.scale_reweight: 0.9
-        curation.t2i.filters.min_side: 128
-        curation.t2i.main_subject.min_side: 224
-        curation.edit.filters.min_side: 128
-        curation.subject.filters.min_side: 128
-        curation.video.filters.min_side: 128
-        curation.web.images.min_side: 128
-    long_packs:        # a clip of three frames must fit
-      when: {pixels: [128, 256]}
-      values: &long_packs
-        stages.alignment.packing.max_tokens: 5120
-        stages.pretrain_small.packing.max_tokens: 5120
-        stages.pretrain_large.packing.max_tokens: 5120
-        stages.continued.packing.max_tokens: 5120
-        stages.sft.packing.max_tokens: 5120
+    # The hardware decides the models, the optimizer and the workers. A run chooses the sharding by the GPUs' memory.
     cpu:
       when: {device: cpu, cluster: false}
       values:
@@ -235,20 +207,12 @@ fit:
       assumes: [launcher]
       values:
         inference.precision: bf16
-        stages.alignment.cpu_precision: bf16
-        stages.pretrain_small.cpu_precision: bf16
-        stages.pretrain_large.cpu_precision: bf16
-        stages.continued.cpu_precision: bf16
-        stages.sft.cpu_precision: bf16
+        stages.*.cpu_precision: bf16
     threads:
       when: {device: cpu}
       values:
         tokenizer.threads: $threads
-        stages.alignment.threads: $threads
-        stages.pretrain_small.threads: $threads
-        stages.pretrain_large.threads: $threads
-        stages.continued.threads: $threads
-        stages.sft.threads: $threads
+        stages.*.threads: $threads
         reinforcement.threads: $threads
     no_grpo:           # The 4 steps that a CPU has time for gain nothing. Setting any key of the section adds them.
       when: {device: cpu, cluster: false}
@@ -257,7 +221,6 @@ fit:
     gpu:
       when: {device: cuda}
       values:
-        <<: *long_packs
         model.pretrained: Qwen/Qwen2.5-0.5B-Instruct
         vlm.model: HuggingFaceTB/SmolVLM-500M-Instruct
         replay.texts: {share: 0.2, count: 8192, tokens: 256}
@@ -273,17 +236,31 @@ fit:
         tokenizer.pixel: {steps: 50000, adversarial_start: 10000}
         tokenizer.joint: {steps: 20000, adversarial_start: 0}
         tokenizer.decoder: {steps: 20000, adversarial_start: 0}
+        stages.*.packing.max_tokens: 5120
+        stages.*.packing.fill: 1.0
         stages.alignment.learning_rate: 1e-3
-        stages.alignment.packing.fill: 1.0
-        stages.pretrain_small.packing.fill: 1.0
         stages.pretrain_small.warmup_steps: 100
-        stages.pretrain_large.packing.fill: 1.0
-        stages.continued.packing.fill: 1.0
-        stages.sft.packing.fill: 1.0
         reinforcement.checkpoint_every: 20
         reinforcement.compare.samples: 256
         family_evaluation.examples: 32
         metrics.samples: 100
+    node:
+      when: {device: cuda, min_gpus: 4}
+      values:
+        model.pretrained: Qwen/Qwen2.5-1.5B-Instruct
+        vlm.model: HuggingFaceTB/SmolVLM2-2.2B-Instruct
+    nodes:             # the paper's language model, without its vision tower (3.1)
+      when: {device: cuda, min_gpus: 16, min_records: 5000000}
+      values:
+        model.pretrained: Qwen/Qwen2.5-VL-7B-Instruct
+    all_gpus:          # one worker for each GPU, among which the fit splits each batch
+      when: {device: cuda}
+      values:
+        tokenizer.workers: $gpus
+        stages.*.workers: $gpus
+        reinforcement.workers: $gpus
+
+    # The amount of data decides the codebook, the batches, the lengths and the last rates.
     small_codebook:    # the preset's 32,768 codes are too many to fit to an autoencoder
       when: {device: cuda}
       assumes: [tokenizer.autoencoder]   # the rule is left out if you change this key
@@ -297,40 +274,83 @@ fit:
       values:
         tokens.views: null
         replay.texts.count: 131072
-        stages.alignment.packing.held_out: 0.005
-        stages.pretrain_small.packing.held_out: 0.005
-        stages.pretrain_large.packing.held_out: 0.005
-        stages.continued.packing.held_out: 0.005
-        stages.sft.packing.held_out: 0.005
-        stages.alignment.packs_per_step: 8
-        stages.pretrain_small.packs_per_step: 8
+        stages.*.packing.held_out: 0.005
+        stages.*.packs_per_step: 8
         stages.pretrain_small.readings.max_steps: null
         stages.pretrain_small.checkpoint_every: 1000
-        stages.pretrain_large.packs_per_step: 8
         stages.pretrain_large.readings.max_steps: null
         stages.pretrain_large.checkpoint_every: 1000
-        stages.continued.packs_per_step: 8
-        stages.sft.packs_per_step: 8
-    node:
-      when: {device: cuda, min_gpus: 4}
+    millions:          # one reading, and then ever fewer records, in about the proportions of the paper's Table 2
+      when: {device: cuda, min_records: 5000000}
       values:
-        model.pretrained: Qwen/Qwen2.5-1.5B-Instruct
-        vlm.model: HuggingFaceTB/SmolVLM2-2.2B-Instruct
-    all_gpus:          # one worker for each GPU, among which the fit splits each batch
+        replay.texts: {share: 0.2, count: 2000000, tokens: 512}
+        stages.*.packing.held_out: 0.0005
+        stages.*.packs_per_step: 32
+        stages.alignment.readings.mean: 0.01
+        stages.pretrain_small.readings.mean: 1
+        stages.pretrain_small.warmup_steps: 500
+        stages.pretrain_large.readings.mean: 0.2
+        stages.pretrain_large.readings.max_steps: 200000   # which also limits the packs that are stored
+        stages.continued.readings.mean: 0.02
+        stages.continued.readings.max_steps: 20000
+        stages.sft.readings.mean: 0.005
+        stages.sft.learning_rate: 1e-5
+        stages.sft.new_learning_rate: 1e-4
+
+    # The image size decides the levels, the length of a pack, and the smallest usable image.
+    pixels_128:
+      when: {pixels: [128]}
+      values:
+        levels.small.schedule: [1, 2, 3, 4, 6, 8]
+        levels.large.schedule: [1, 2, 3, 4, 6, 8, 12, 16]
+        stages.*.packing.max_tokens: 5120   # a clip of three frames must fit
+        reinforcement.scales: 6
+    from_256:
+      when: {pixels: [256, 512, 1024]}
+      values:
+        levels.small.schedule: [1, 2, 3, 4, 6, 8, 12, 16]
+        levels.large.schedule: [1, 2, 3, 4, 6, 8, 12, 16, 32]
+        stages.*.packing.max_tokens: 5120
+        reinforcement.scales: 8
+        # As in the paper, only grids of over a thousand codes are reweighted (eq. 2). Small ones lose by it.
+        stages.pretrain_large.scale_reweight: 0.9
+        stages.continued.scale_reweight: 0.9
+        stages.sft.scale_reweight: 0.9
+        curation.t2i.filters.min_side: 128
+        curation.t2i.main_subject.min_side: 224
+        curation.edit.filters.min_side: 128
+        curation.subject.filters.min_side: 128
+        curation.video.filters.min_side: 128
+        curation.web.images.min_side: 128
+    from_512:          # the 41 aspect ratios of the paper's Table 14
+      when: {pixels: [512, 1024]}
+      values:
+        levels.small: {schedule: table14, scales: 16, cell: 8, max_frames: 3}   # 256 pixels, 3,684 tokens
+        levels.large: {schedule: table14, scales: 18, cell: 8, max_frames: 3}   # 512 pixels, 10,084 tokens
+        tokens.views: null
+        stages.*.packing.max_tokens: 32768
+        stages.pretrain_small.scale_reweight: 0.9
+        curation.t2i.filters.min_side: 256
+        curation.edit.filters.min_side: 256
+        curation.subject.filters.min_side: 256
+        curation.video.filters.min_side: 256
+        curation.web.images.min_side: 256
+    pixels_1024:       # pretraining stays at 256 and 512 pixels, and `continued` is the first stage at 1,024
+      when: {pixels: [1024]}
+      values:
+        levels:
+          small: {schedule: table14, scales: 16, cell: 8, max_frames: 3}
+          medium: {schedule: table14, scales: 18, cell: 8, max_frames: 3}
+          large: {schedule: table14, scales: 19, cell: 8, max_frames: 2}        # 26,468 tokens
+        stages.pretrain_large.level: medium
+        stages.continued.packing.max_tokens: 57344
+        stages.sft.packing.max_tokens: 57344
+        model.max_scales: 19
+        model.max_positions: 65536
+    whole_photos:      # Cropping to the subject helps only a training as short as a CPU's.
       when: {device: cuda}
-      values:
-        tokenizer.workers: $gpus
-        stages.alignment.workers: $gpus
-        stages.pretrain_small.workers: $gpus
-        stages.pretrain_large.workers: $gpus
-        stages.continued.workers: $gpus
-        stages.sft.workers: $gpus
-        reinforcement.workers: $gpus
+      values: {curation.t2i.main_subject: null}
     readings:          # store no more views and packs than the stages read
       values:
         tokens.views.count: $readings
-        stages.alignment.packing.max_packs: $readings
-        stages.pretrain_small.packing.max_packs: $readings
-        stages.pretrain_large.packing.max_packs: $readings
-        stages.continued.packing.max_packs: $readings
-        stages.sft.packing.max_packs: $readings
+        stages.*.packing.max_packs: $readings

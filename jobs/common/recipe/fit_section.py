@@ -7,6 +7,7 @@ no `fit`.
 from __future__ import annotations
 
 import re
+from collections.abc import Collection
 from typing import Annotated, Any, Literal, Self
 
 from pydantic import BeforeValidator, Field, JsonValue, model_validator
@@ -78,7 +79,7 @@ class FitRule(Section):
     assumes: list[str] = Field(default=[])
     """The dotted keys from which the rule's values are derived. If you change one, the rule is left out."""
     values: Annotated[dict[str, JsonValue], BeforeValidator(_parse_settings)]
-    """The settings, by the dotted keys of `--set`.
+    """The settings, by the dotted keys of `--set`. `stages.*.KEY` sets a key in every stage of the file.
 
     `$threads` stands for the number of cores, up to four, and `$gpus` for the number of GPUs. If `$gpus` is
     the `workers` of a stage, of `tokenizer` or of `reinforcement`, the fit also splits that training's batch
@@ -127,6 +128,8 @@ class FitSection(Section):
     """The image sizes, in pixels per side, among which a new home chooses. `--fit` names one of them."""
     max_cpu_pixels: Side | None = None
     """The largest size that is chosen without a GPU. Null: no limit."""
+    gpus_for_pixels: dict[Side, Annotated[int, Field(ge=1)]] = Field(default={})
+    """The number of GPUs from which a size is chosen, such as `{512: 16}`. `--fit` can name it with fewer."""
     assumes: list[str] = Field(default=[])
     """The dotted keys from which all rules are derived. If you change one, the recipe runs as written."""
     rules: dict[str, FitRule] = Field(default={}, max_length=100)
@@ -164,8 +167,23 @@ class FitSection(Section):
         """Whether a new home makes choices that it then keeps: an image size, or the rules that apply."""
         return bool(self.pixels or self.rules)
 
+    def expand_stages(self, stages: Collection[str]) -> Self:
+        """Return the section with a key for each of the stages in place of every `stages.*.KEY`."""
+
+        def expand(rule: FitRule) -> FitRule:
+            values = {
+                key.replace("*", stage, 1): value
+                for key, value in rule.values.items()
+                for stage in (stages if key.startswith("stages.*.") else ["*"])
+            }
+            return rule.model_copy(update={"values": values})
+
+        return self.model_copy(update={"rules": {name: expand(rule) for name, rule in self.rules.items()}})
+
     @model_validator(mode="after")
     def _check(self) -> Self:
+        if self.pixels and min(self.pixels) in self.gpus_for_pixels:
+            raise ValueError("gpus_for_pixels leaves no size for a small machine")
         if not self.pixels and any(rule.when.pixels for rule in self.rules.values()):
             raise ValueError("rules for an image size need `pixels`, the image sizes to choose from")
         if self.pixels and self.max_cpu_pixels and self.max_cpu_pixels < min(self.pixels):

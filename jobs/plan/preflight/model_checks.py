@@ -25,7 +25,7 @@ from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.evaluate.settings import MetricsSettings
 from nextscale.jobs.plan.preflight.architecture_checks import fit_checks
 from nextscale.jobs.plan.preflight.benchmarks import require_benchmarks, retired_models
-from nextscale.model.hub import UnavailableError, UnreachableError, download_command
+from nextscale.model.hub import PIN, UnavailableError, UnreachableError, count_missing_bytes, download_command
 
 
 def check_models(
@@ -84,6 +84,13 @@ def check_models(
                 raise
     unusable = _unusable_judges(judged[0]) if judged and is_here else ()
     return [*replaced, *warnings.values(), *unusable, *retired_models(jobs)]
+
+
+def list_downloads(home: str, jobs: Iterable[BaseModel]) -> dict[str, int | None]:
+    """Return the bytes of each published model that jobs load and that is not cached, or None if unknown."""
+    models = _add_autoencoders(one for job in jobs for one in named_models(apply_pins(home, job)))
+    names = sorted({name for one in models if (name := one.hub_name) and one.kind != "text"})
+    return {name.partition(PIN)[0]: size for name in names if (size := count_missing_bytes(name)) != 0}
 
 
 @contextmanager

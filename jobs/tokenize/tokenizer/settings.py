@@ -29,8 +29,11 @@ class Level(Section):
 
     A list runs from the coarsest grid to the finest.
     """
-    scales: int | None = Field(default=None, ge=1, le=18)
-    """The number of scales for `table14`: 12 for 256 pixels, 16 for 512, and 18 for 1024."""
+    scales: int | None = Field(default=None, ge=1, le=19)
+    """The number of scales for `table14`: 12 for 256 pixels, 16 for 512, and 18 for 1024.
+
+    With cells of 8 pixels, these sizes need 16, 18 and 19 scales. The 19th needs `model.max_scales: 19`.
+    """
     cell: int = Field(default=16, ge=1)
     """The side in pixels of a grid cell at the finest scale: the tokenizer's stride (downsampling factor)."""
     margin: int = Field(default=0, ge=0)

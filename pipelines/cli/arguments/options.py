@@ -54,9 +54,10 @@ FitOption = Annotated[
     str | None,
     typer.Option(
         "--fit",
-        help="Image size in pixels, among the recipe's `fit.pixels`: `128` or `256` for `photos`, and also "
-        "`32` or `64` for `folder`. `auto` chooses the size for your images and machine, and `off` applies "
-        "no rule of the fit. Default: the home's earlier choice, or `auto` in a new home.",
+        help="Image size in pixels, among the recipe's `fit.pixels`: `128` or `256` for `unified` and "
+        "`photos`, and `64` to `1024` for `nextflow`. `auto` chooses the size for your images and machine, "
+        "and `off` applies no rule of the fit. "
+        "Default: the home's earlier choice, or `auto` in a new home.",
         metavar="SIZE",
     ),
 ]

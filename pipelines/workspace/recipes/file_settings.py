@@ -31,7 +31,7 @@ from nextscale.jobs.common.recipe.merge import (
     overlaps,
 )
 from nextscale.pipelines.workspace.recipes.recipe_changes import to_json
-from nextscale.pipelines.workspace.recipes.recipe_draft import Draft
+from nextscale.pipelines.workspace.recipes.recipe_draft import Draft, list_stages
 
 
 def list_file_settings(file: RecipeFile, below: Values) -> list[Setting]:
@@ -82,7 +82,9 @@ def list_contested_settings(draft: Draft) -> list[Setting]:
         return []
     has_whole_fit = any("fit" in keys for keys in includes.values())
     own_rules, rules = get_value(own, "fit.rules") or {}, draft.fit_section.rules
-    copied = FitSection.model_validate(original.get("fit", {})).rules
+    copied = (
+        FitSection.model_validate(original.get("fit", {})).expand_stages(list_stages(draft.written)).rules
+    )
     by_own = [
         key
         for name, rule in rules.items()

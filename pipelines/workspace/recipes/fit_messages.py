@@ -8,6 +8,7 @@ from nextscale.assets.home.history.fit import Fit
 from nextscale.infra.hardware.precision import advise_fp32, cpu_has_bf16
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.recipe.fit_section import FitConditions, RecipeNeeds
+from nextscale.jobs.common.recipe.merge import overlaps
 from nextscale.pipelines.workspace.recipes.fit_rules import has_size, list_video_rules
 from nextscale.pipelines.workspace.recipes.recipe_choice import describe_choice
 from nextscale.pipelines.workspace.recipes.recipe_draft import Draft
@@ -18,27 +19,32 @@ def describe_fit(resolution: Resolution) -> str:
     """Return the message that says what a recipe was fitted to and why, or "" if it has no fit."""
     draft, recipe, machines = resolution.draft, resolution.recipe, resolution.facts.machines
     if machines and machines.problem:
-        return "fit: provisional, because the cluster's machines are not known. A run would not start"
+        return "recipe: provisional, because the cluster's machines are not known. A run would not start"
     fit, section = draft.fit, draft.fit_section
     if fit is None or not (section.pixels or fit.parts):
         is_frozen = draft.layers.file.is_frozen
-        return f"fit: this home keeps {recipe.name} as it last ran, with the settings of that run" * is_frozen
+        return (
+            f"recipe: this home keeps {recipe.name} as it last ran, with the settings of that run" * is_frozen
+        )
     if fit.parts and (key := draft.find_changed(section.assumes)):
-        return f"fit: off, since you set {key}, from which its values are derived"
+        return f"recipe: not adapted to your machine and data, since you set {key}. To undo it: --unset {key}"
     if not section.pixels:
         # Rules without conditions are a part of the recipe, and say nothing about the machine or the data.
         if all(one.when == FitConditions() for one in section.rules.values()):
             return ""
         return "\n".join(
-            [f"fit: {fit.reason}. To change it: --fit auto or off", *_describe_growth(draft, fit)]
+            [
+                f"recipe: adapted, since {fit.reason}. To change it: --fit auto or off",
+                *_describe_growth(draft, fit),
+            ]
         )
-    size = f"{fit.pixels} pixels" if fit.pixels else "off"
+    size = f"{fit.pixels} pixels" if fit.pixels else "as in the recipe"
     size += ", but you have changed the level" if fit.pixels and not has_size(recipe, fit.pixels) else ""
     options = f"--fit {', '.join(map(str, section.pixels))}, auto or off"
-    lines = [*describe_choice(draft), f"fit: {size}; {fit.reason}. To change it: {options}"]
+    lines = [*describe_choice(draft), f"image size: {size}; {fit.reason}. To change it: {options}"]
     lines += [*_describe_growth(draft, fit), *_describe_values(draft, recipe)]
     if section.needs:
-        lines += _describe_needs(section.needs, fit, recipe, resolution.facts.records)
+        lines += _describe_needs(section.needs, fit, resolution)
     elif not recipe.tokenizer.is_frozen:
         lines.append("for photographs, --recipe photos gives far better images")
     return "\n".join(lines)
@@ -64,32 +70,35 @@ def describe_mixture(resolution: Resolution) -> list[str]:
             "language model writes itself. To change it: --set replay.texts.share=NUMBER"
         )
     if "reinforcement" in draft.written and recipe.sources.t2i is None and recipe.reinforcement is None:
-        lines.append("fit: no GRPO, since its prompts are the captions of sources.t2i, which is not set")
+        lines.append(
+            "GRPO: left out, since its prompts are captions. To add it: --set sources.t2i.uri=FOLDER"
+        )
     return lines
 
 
 def _describe_values(draft: Draft, recipe: Recipe) -> Iterator[str]:
     """Yield a line for each value of the fit that may surprise the user."""
     fitted = {key: one for values in draft.parts.values() for key, one in values.items()}
-    if (views := recipe.tokens.views) and fitted.get(key := "tokens.views.count") == views.count:
-        fix = f"To change it: --set {key}=NUMBER"
-        yield f"fit: {views.count} views, since an image is read no more often. {fix}"
     if keys := [key for key in recipe.list_bf16_keys() if key in fitted and cpu_has_bf16()]:
-        yield f"fit: bf16, since the CPU has instructions for it. To change it: {advise_fp32(keys)}"
+        yield f"precision: bf16, since the CPU has instructions for it. To change it: {advise_fp32(keys)}"
     lacks_raft = draft.parts.keys() & list_video_rules(draft)
     if lacks_raft and recipe.sources.video and recipe.curation.video.flow.kind == "dis":
         yield (
-            "fit: RAFT's weights cannot be downloaded, so DIS measures the motion in videos. "
+            "videos: RAFT's weights cannot be downloaded, so DIS measures the motion in videos. "
             "To use a file: --set curation.video.flow.weights=FILE"
         )
 
 
-def _describe_needs(needs: RecipeNeeds, fit: Fit, recipe: Recipe, records: float) -> Iterator[str]:
-    """Yield the lines that name the fit's models, and a warning if the data or the hardware is too small."""
-    if model := recipe.model.pretrained:
-        yield f"fit: starts from {model}. To change it: --set model.pretrained=NAME"
-    if captioner := getattr(recipe.vlm, "model", None):
-        yield f"fit: missing captions come from {captioner}. To change it: --set vlm.model=NAME"
+def _describe_needs(needs: RecipeNeeds, fit: Fit, resolution: Resolution) -> Iterator[str]:
+    """Yield a line for each model that the user has not named, and warn of too little data or compute."""
+    recipe, records = resolution.recipe, resolution.facts.records
+    models = {
+        "language model": ("model.pretrained", recipe.model.pretrained),
+        "captioner": ("vlm.model", getattr(recipe.vlm, "model", None)),
+    }
+    for role, (key, name) in models.items():
+        if name and not any(overlaps(key, one.key) for one in resolution.draft.settings):
+            yield f"{role}: {name}. To change it: --set {key}=NAME"
     lacks = [f"about {records:,.0f} records"] if 0 < records < needs.min_records else []
     lacks += [] if fit.gpus or recipe.device == "cuda" else ["no GPU"]
     if lacks:
@@ -108,6 +117,6 @@ def _describe_growth(draft: Draft, fit: Fit) -> Iterator[str]:
     ]
     if grown:
         yield (
-            "fit: to give every worker the same work, batches are larger than on one GPU: "
-            f"{', '.join(grown)}. The learning rates are the same"
+            f"batches: larger than on one GPU, so that every GPU has work: {', '.join(grown)}. "
+            "You may want to raise their learning rates"
         )

@@ -20,7 +20,7 @@ from nextscale.infra.families import (
 from nextscale.jobs.common.recipe.merge import Values, get_value
 from nextscale.jobs.reinforce.settings import NAME as RL
 from nextscale.pipelines.workspace.recipes.facts import Facts
-from nextscale.pipelines.workspace.recipes.recipe_draft import Draft
+from nextscale.pipelines.workspace.recipes.recipe_draft import Draft, list_stages
 
 _TOKENIZER_WITHOUT_IMAGES = "builtin"
 """The shipped image tokenizer for a recipe that has only text, to which no codebook can be fitted."""
@@ -42,9 +42,8 @@ def mix_sources(draft: Draft, facts: Facts) -> dict[str, Any]:
         )
         keys = facts.recognised_sources.get(family, defaults)
         settings |= {f"sources.{family}.{key}": value for key, value in keys.items()}
-    stages = draft.written.get("stages")
     applied = [part for name, part in draft.parts.items() if name not in draft.left_out]
-    for stage in stages if isinstance(stages, dict) else ():
+    for stage in list_stages(draft.written):
         if any(part.get(f"stages.{stage}", ...) is None for part in applied):
             continue  # A mixture would bring back a stage that a rule has left out.
         own = _limit_families(weights, section.stage_families.get(stage))

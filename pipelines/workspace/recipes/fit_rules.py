@@ -168,7 +168,8 @@ def _choose_size(draft: Draft, facts: Facts, machines: Machines) -> tuple[int | 
         return None, _describe_gpus(machines) if has_gpu else "the trainings run on CPUs"
     on_a_cpu = section.max_cpu_pixels or max(section.pixels)
     machine = _describe_gpus(machines) if has_gpu else f"a CPU is fast enough only up to {on_a_cpu} pixels"
-    sizes = sorted(size for size in section.pixels if has_gpu or size <= on_a_cpu)
+    offered = (size for size in section.pixels if machines.gpus >= section.gpus_for_pixels.get(size, 0))
+    sizes = sorted(size for size in offered if has_gpu or size <= on_a_cpu)
     if not (sides := facts.sides):
         has_source = bool(get_value(draft.unfitted.values, "sources.t2i"))
         return sizes[-1], machine + ", and the sizes of the images are not known yet" * has_source

@@ -40,14 +40,14 @@ def is_undecided(draft: Draft) -> bool:
 
 
 def describe_choice(draft: Draft) -> list[str]:
-    """Return the lines that say which recipe runs and why, or no lines for a recipe without `fit.choose`."""
+    """Return a line that says which model the run starts from and why, or none without `fit.choose`."""
     if (choice := draft.layers.choice) is None:
         return []
     base, section = list_candidates(draft)[0], choice.section
     model, (continues, reason) = get_value(base.written, PRETRAINED), _follow_settings(base)
-    line = f"fit: runs the recipe {section.base if continues else section.scratch}, since {reason}"
     if continues:
-        return [line, f"fit: continues the model {model}. To train from scratch: --set {PRETRAINED}=null"]
+        return [f"model: continues {model}, since {reason}. To train from scratch: --set {PRETRAINED}=null"]
+    line = f"model: trained from scratch, since {reason}"
     if _can_continue(base) and not base.find_changed(section.assumes):
         line += f". To continue the model {model} instead: --set {PRETRAINED}={model}"
     return [line]

@@ -49,6 +49,11 @@ class Anchor:
     values: dict[str, Any]
 
 
+def list_stages(values: Values) -> list[str]:
+    """Return the names of the stages among a recipe's values, which may be invalid."""
+    return list(stages) if isinstance(stages := values.get("stages"), dict) else []
+
+
 class _FitKey(BaseModel):
     """The `fit` key alone. It is validated first, since the other keys may be valid only with the fit."""
 
@@ -126,14 +131,18 @@ class Draft:
 
     @cached_property
     def fit_section(self) -> FitSection:
-        """The recipe's `fit` section, which is empty if the recipe asks for no fit."""
+        """The recipe's `fit` section, with a key for each stage. It is empty if there is no fit."""
+        return self._written_fit.expand_stages(list_stages(self.written))
+
+    @cached_property
+    def _written_fit(self) -> FitSection:
         values = {"fit": self.unfitted.values.get("fit")}
         return validate_model(_FitKey, values, self.unfitted, self.layers.file, {}).fit or FitSection()
 
     @cached_property
     def fit_key(self) -> str:
         """A hash of the `fit` section. Recipes with the same section share a home's fit."""
-        return digest(self.fit_section.model_dump(mode="json", exclude_defaults=True))[:16]
+        return digest(self._written_fit.model_dump(mode="json", exclude_defaults=True))[:16]
 
     @property
     def fit(self) -> Fit | None:

@@ -44,7 +44,7 @@ def describe_settings(resolution: Resolution) -> list[str]:
         lines += [f"warning: {line}" for key in keys for line in _describe_hidden(key, recipe)][:1]
         if changes and setting.key in ("device", "launcher") and _has_earlier_fit(draft):
             lines.append(
-                f"fit: the home keeps its fit. To choose one for the new {setting.key}, add --fit auto"
+                f"recipe: still adapted to the earlier {setting.key}. To adapt it again, add --fit auto"
             )
     return lines
 

@@ -22,7 +22,8 @@ from nextscale.jobs.plan.estimate.rates import Observed, Rate, Rates, SerialRate
 from nextscale.jobs.plan.estimate.settings import Records
 from nextscale.jobs.plan.estimate.sources import survey
 from nextscale.jobs.plan.estimate.work import Step, Work
-from nextscale.pipelines.cli.plan import PAPER_TOKENS, plan
+from nextscale.pipelines.cli.formatting.plan_detail import PAPER_TOKENS
+from nextscale.pipelines.cli.plan import plan
 from nextscale.pipelines.workspace.work_estimate import recipe_work
 
 STEP = Step("a", "train.run", (), None, (), False, False, False, 0)
@@ -216,7 +217,13 @@ def test_the_papers_recipe_needs_no_data_and_writes_nothing(
         hours = 8 * 7.2e9 * PAPER_TOKENS[name] / 400e12 / 3600
         assert rows[name]["gpu_hours"] == pytest.approx(hours, rel=0.03)
     assert not [line for line in found["warnings"] if "no stage trains" in line]
-    plan("paper-7b", [*small_tokenizer, "stages.reasoning.mixture={t2i: 1}"], str(tmp_path), gpu_price=2)
+    plan(
+        "paper-7b",
+        [*small_tokenizer, "stages.reasoning.mixture={t2i: 1}"],
+        str(tmp_path),
+        gpu_price=2,
+        verbose=True,
+    )
     shown = capsys.readouterr().out
     assert "warning: thinking is curated, but no stage trains on it" in shown
     assert all(words in shown for words in ("1,024 GPUs", "assumed; see --tflops", "2,517", "money"))

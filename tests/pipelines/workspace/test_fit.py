@@ -78,7 +78,7 @@ def test_the_size_is_the_largest_that_the_images_and_the_machine_can_bear(
 ):
     workspace = draft_with_fit(home, "folder", [images(*sizes), f"device={device}"])
     assert side(workspace) == pixels
-    assert f"fit: {pixels} pixels" in workspace.fit_note
+    assert f"image size: {pixels} pixels" in workspace.fit_note
     assert f"of {len(sizes)} sampled images" in workspace.fit_note
     check_tokenizer(workspace.recipe)
 

@@ -58,12 +58,12 @@ def test_a_home_keeps_the_choice_of_its_first_machine(use_cpu, tmp_path, first, 
     use_cpu(first)
     new = start(tmp_path / "home", "device=cpu")
     assert new.recipe.list_bf16_keys() == keys
-    assert ("fit: bf16" in new.fit_note) == bool(keys)
+    assert ("precision: bf16" in new.fit_note) == bool(keys)
     assert not check_cpu_precision(new.recipe)
     use_cpu(second)
     moved = start(tmp_path / "home", "device=cpu")
     assert moved.recipe == new.recipe
-    assert "fit: bf16" not in moved.fit_note
+    assert "precision: bf16" not in moved.fit_note
     assert len(check_cpu_precision(moved.recipe)) == bool(keys)
 
 

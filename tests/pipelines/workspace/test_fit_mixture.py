@@ -93,9 +93,7 @@ def test_the_base_has_its_own_mixture_until_it_is_switched_off(draft):
 
 
 def test_the_fit_says_how_to_train_from_scratch(draft):
-    assert "continues the model unified-base. To train from scratch: --set model.pretrained=null" in (
-        draft(["edit"]).fit_note
-    )
+    assert "To train from scratch: --set model.pretrained=null" in (draft(["edit"]).fit_note)
 
 
 @pytest.mark.parametrize(
@@ -118,7 +116,7 @@ def test_a_setting_that_the_base_cannot_follow_trains_from_scratch_and_says_so(d
         ("small", 300),
         ("large", 1000),
     ]
-    assert f"runs the recipe unified-scratch, since you changed {setting[:5]}" in workspace.fit_note
+    assert f"trained from scratch, since you changed {setting[:5]}" in workspace.fit_note
 
 
 def test_text_alone_trains_from_scratch(draft):

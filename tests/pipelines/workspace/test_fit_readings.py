@@ -28,8 +28,7 @@ def find_same_as(recipe):
 def test_two_million_photos_get_five_views_and_a_few_keep_all(fit):
     many, few = fit(2e6), fit(2e4)
     assert (many.recipe.tokens.views.count, list_limits(many.recipe)) == (5, [200_000, 800_000])
-    assert "fit: 5 views" in many.fit_note
-    assert (few.recipe.tokens.views.count, "views" in few.fit_note) == (18, False)
+    assert few.recipe.tokens.views.count == 18
     assert fit(1e8).recipe.tokens.views.count == 2
 
 

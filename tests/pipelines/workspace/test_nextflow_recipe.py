@@ -11,9 +11,11 @@ from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
 from nextscale.infra.notices import Notice
 from nextscale.jobs.common.models.settings import LANGUAGE_MODELS
+from nextscale.jobs.common.recipe.includes import SHIPPED
 from nextscale.jobs.plan.estimate.gpu_cards import Hardware, parse_card
 from nextscale.jobs.plan.preflight.language_model import require_main_memory, warn_of_high_rates
 from nextscale.jobs.plan.preflight.memory import check_memory, fit_job
+from nextscale.model.scales import nearest
 from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 
 SOURCES = {
@@ -48,22 +50,48 @@ def test_any_sources_give_every_stage_and_text_after_the_alignment(tmp_path, fam
 
 
 @pytest.mark.parametrize(
-    ("gpus", "model", "pixels", "captioner"),
+    ("gpus", "records", "model", "pixels", "captioner"),
     [
-        (0, "135M", 64, "256M"),
-        (1, "0.5B", 256, "500M"),
-        (3, "0.5B", 256, "500M"),
-        (8, "1.5B", 256, "2.2B"),
-        (64, "1.5B", 256, "2.2B"),
+        (0, 1e6, "135M", 64, "256M"),
+        (1, 1e6, "0.5B", 256, "500M"),
+        (3, 2e7, "0.5B", 256, "500M"),
+        (8, 2e7, "1.5B", 256, "2.2B"),
+        (64, 1e6, "1.5B", 512, "2.2B"),
+        (16, 2e7, "VL-7B", 512, "2.2B"),
+        (128, 2e7, "VL-7B", 1024, "2.2B"),
     ],
 )
-def test_the_hardware_chooses_the_models_and_the_resolution(tmp_path, gpus, model, pixels, captioner):
-    recipe = fit(tmp_path, IMAGES, "expected.t2i.count=1e6", gpus=gpus).recipe
+def test_the_hardware_and_the_data_choose_the_models_and_the_resolution(
+    tmp_path, gpus, records, model, pixels, captioner
+):
+    recipe = fit(tmp_path, IMAGES, f"expected.t2i.count={records}", gpus=gpus).recipe
     assert model in recipe.model.pretrained
     assert recipe.model.text_tokenizer == recipe.model.pretrained
     assert captioner in recipe.vlm.model
-    assert recipe.levels["small"].pixels * 4 == recipe.levels["large"].pixels == pixels**2
+    levels = [recipe.levels[stage.level] for stage in recipe.stages.values()]
+    sides = [nearest(level.schedules(), 1, 1).width for level in levels]
+    assert sides == ([256, 256, 512, 1024, 1024] if pixels == 1024 else [pixels // 2] * 2 + [pixels] * 3)
+    assert {len(level.schedules()) for level in levels} == {41 if pixels >= 512 else 1}
+    assert (recipe.curation.t2i.main_subject is None) == bool(gpus)
     assert {stage.workers for stage in recipe.stages.values()} == {max(1, gpus)}
+
+
+@pytest.mark.parametrize("pixels", ["512", "1024"])
+def test_the_longest_edit_and_clip_fit_into_a_pack_and_into_the_model(tmp_path, pixels):
+    recipe = draft_with_fit(str(tmp_path), "nextflow", [IMAGES], pixels, has_gpu=True, gpus=16).recipe
+    for stage in recipe.stages.values():
+        level = recipe.levels[stage.level]
+        longest = level.max_frames * max(one.tokens for one in level.schedules()) + 1024
+        assert longest <= min(stage.packing.max_tokens, recipe.model.max_positions or 32_768)
+        assert level.scales <= (recipe.model.max_scales or 18)
+
+
+def test_a_rule_for_every_stage_loses_to_a_value_that_the_user_edits_in_a_copy(tmp_path):
+    text = (SHIPPED / "nextflow.yaml").read_text()
+    edited = text.replace("    dialogue: true\n", "    dialogue: true\n    packs_per_step: 3\n")
+    (copy := tmp_path / "mine.yaml").write_text(edited)
+    recipe = fit(tmp_path, IMAGES, "expected.t2i.count=1e6", gpus=1, recipe=str(copy)).recipe
+    assert [stage.packs_per_step for stage in recipe.stages.values()] == [8, 8, 8, 8, 3]
 
 
 @pytest.mark.parametrize(
@@ -89,12 +117,14 @@ def test_a_share_of_0_writes_no_texts_and_a_shipped_model_replays_no_images(tmp_
         assert {one.key for one in job_assets(recipe) if one.group == "replay"} == keys
 
 
-def test_the_curation_is_that_of_unified_with_aesthetic_scores(tmp_path):
+def test_the_curation_is_that_of_unified_with_aesthetic_scores_and_whole_photos(tmp_path):
     sources = [f"sources.{name}={source}" for name, source in SOURCES.items()]
     own, other = (
         fit(tmp_path, *sources, gpus=1, recipe=name).recipe for name in ("nextflow", "unified-scratch")
     )
-    t2i = own.curation.t2i.model_copy(update={"embedding": None})
+    t2i = own.curation.t2i.model_copy(
+        update={"embedding": None, "main_subject": other.curation.t2i.main_subject}
+    )
     assert own.curation.model_copy(update={"t2i": t2i}).model_dump(
         exclude={"web"}
     ) == other.curation.model_dump(exclude={"web"})

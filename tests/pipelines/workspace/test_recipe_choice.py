@@ -44,8 +44,9 @@ def test_the_data_decides_and_the_run_says_why(draft, settings, options, model, 
     workspace = draft(*settings, **options)
     own = workspace.recipe.model
     assert (own.pretrained or own.sizes.hidden) == model
-    name = "unified-continue" if model == BASE else "unified-scratch"
-    assert re.match(f"fit: runs the recipe {name}, since .*{reason}", workspace.fit_note)
+    start = f"continues {BASE}" if model == BASE else "trained from scratch"
+    assert re.match(f"model: {start}, since .*{reason}", workspace.fit_note)
+    assert not re.search("unified-(continue|scratch)", workspace.fit_note)
 
 
 def test_a_home_keeps_its_decision_when_its_data_grows_until_it_is_fitted_again(draft):
