@@ -2,6 +2,7 @@
 # The paper's system on your own data: a language model learns to generate, edit and describe images.
 #
 #     nextscale run ./data --recipe nextflow
+#     nextscale run ./data --recipe nextflow --fit 512                          # also 64, 128, 256 or 1024 pixels
 #     nextscale run ./data --recipe nextflow --set tokenizer.autoencoder=null   # trains the dual-codebook tokenizer
 #
 # Any subset of the sources will do. It needs a GPU and about 100,000 records to give useful images. With less, use
@@ -10,15 +11,18 @@
 # As in the paper, the model has one head for words and codes, and reads residual inputs with self-correction. It goes
 # through alignment, pretraining at rising resolution, continued training, SFT and GRPO. It departs from the paper here:
 #
-#   - The language model is SmolLM2-135M, Qwen2.5-0.5B or Qwen2.5-1.5B, by the hardware, instead of Qwen2.5-VL-7B.
-#   - The tokenizer is a published autoencoder with a fitted codebook. Either tokenizer has cells of 8 pixels, not 16.
-#   - There are two resolutions up to 256 pixels instead of three up to 1,024, and images are cropped to squares.
+#   - Below 16 GPUs and 5 million records, the language model is smaller than Qwen2.5-VL-7B. As in the paper, the
+#     vision tower of a VL model is left out.
+#   - The tokenizer is a published autoencoder with a fitted codebook. Either tokenizer has cells of 8 pixels, not 16,
+#     so an image of 512 pixels has 10,084 tokens instead of 3,684, and one of 1,024 pixels 26,468 instead of 10,084.
+#   - Up to 256 pixels, images are cropped to squares, and on a CPU also to their subject. At 1,024 pixels, the last
+#     stage of pretraining is left out, and the continued training raises the resolution.
 #   - With a smaller codebook than the paper's, self-correction samples among fewer than 50 codes.
-#   - The lengths follow the data, which is read several times. All stages after the alignment have the same mixture.
+#   - The lengths follow the data. Below 5 million records, it is read several times. All stages after the alignment have the same mixture.
 #   - Without `sources.text`, the language model writes the text for the mixture itself, and is distilled on it.
 #   - Text is 20% of the tokens, where Table 1 has 25%. The alignment has 26% descriptions instead of half.
 #   - The weights that were added for images learn faster than the others, and the text embeddings are frozen.
-#   - SFT has a higher learning rate. One machine without a GPU trains a LoRA with Muon instead of all weights.
+#   - With less data, SFT has a higher learning rate. One machine without a GPU trains a LoRA with Muon instead of all weights.
 #   - The curation is that of `unified`, with a small captioner and a heuristic aesthetic score.
 #   - SFT uses the same records in the chat format. The reasoning (6.4) and the diffusion decoder (3.3) are left out.
 #   - GRPO's rewards are those of `unified`. The paper does not name its own.
@@ -161,7 +165,7 @@ fit:
   max_cpu_pixels: 64
   gpus_for_pixels: {512: 16, 1024: 128}
   rules:
-    # The hardware decides the models, the optimizer and the workers. A run chooses the sharding by the GPUs' memory.
+    # The hardware decides the models and the optimizer. A run chooses the sharding by the GPUs' memory.
     cpu:
       when: {device: cpu, cluster: false}
       values:
@@ -253,12 +257,6 @@ fit:
       when: {device: cuda, min_gpus: 16, min_records: 5000000}
       values:
         model.pretrained: Qwen/Qwen2.5-VL-7B-Instruct
-    all_gpus:          # one worker for each GPU, among which the fit splits each batch
-      when: {device: cuda}
-      values:
-        tokenizer.workers: $gpus
-        stages.*.workers: $gpus
-        reinforcement.workers: $gpus
 
     # The amount of data decides the codebook, the batches, the lengths and the last rates.
     small_codebook:    # the preset's 32,768 codes are too many to fit to an autoencoder
@@ -284,7 +282,6 @@ fit:
       when: {device: cuda, min_records: 5000000}
       values:
         replay.texts: {share: 0.2, count: 2000000, tokens: 512}
-        stages.*.packing.held_out: 0.0005
         stages.*.packs_per_step: 32
         stages.alignment.readings.mean: 0.01
         stages.pretrain_small.readings.mean: 1
@@ -350,6 +347,14 @@ fit:
     whole_photos:      # Cropping to the subject helps only a training as short as a CPU's.
       when: {device: cuda}
       values: {curation.t2i.main_subject: null}
+
+    # These follow from the values above.
+    all_gpus:          # one worker for each GPU, among which the fit splits each batch
+      when: {device: cuda}
+      values:
+        tokenizer.workers: $gpus
+        stages.*.workers: $gpus
+        reinforcement.workers: $gpus
     readings:          # store no more views and packs than the stages read
       values:
         tokens.views.count: $readings

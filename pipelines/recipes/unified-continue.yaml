@@ -53,7 +53,6 @@ fit:
         stages.pretrain_small: null
         stages.pretrain_large.readings.mean: 4
         stages.pretrain_large.readings.max: {t2i: 12, understanding: 12}
-        stages.pretrain_large.readings.min_steps: 30
         stages.pretrain_large.warmup_steps: 10
     one_short_stage:
       when: {device: cpu, cluster: false}

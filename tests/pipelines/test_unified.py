@@ -278,7 +278,9 @@ def test_a_family_works_alone(inputs, tmp_path, family):
     own = shrink_captioned_steps(folder) | {"reinforcement.workers": 1} if family == "t2i" else {}
     done = run(tmp_path / "home", overrides | ONE_WORKER | own | name_sources(folder, family))
     assert set(evaluation_of(tmp_path / "home")[1]) - {"understanding"} == {family} - {"understanding"}
-    assert (tmp_path / "home/curated/t2i").exists() == ("no GRPO" not in done.stderr) == (family == "t2i")
+    assert (
+        (tmp_path / "home/curated/t2i").exists() == ("GRPO: left out" not in done.stderr) == (family == "t2i")
+    )
     Image.new("RGB", (64, 64), "red").save(tmp_path / "input.png")
     for command in re.findall(r"nextscale (generate .*)$", done.stdout, re.M):
         assert call(tmp_path / "home", *shlex.split(command)).returncode == 0

@@ -42,7 +42,7 @@ def test_any_subset_is_trained_on_and_evaluated_without_other_settings(draft, fa
     recipe = draft(families).recipe
     assert set(recipe.sources.given()) == set(families)
     trained = {*families, *["understanding"] * ("t2i" in families)}
-    assert [set(stage.portions) for stage in recipe.stages.values()] == [trained] * 2
+    assert [set(stage.portions) for stage in recipe.stages.values()] == [trained]
     assets = job_assets(recipe)
     keys = {asset.key for asset in assets}
     assert {key for one in assets for key in one.inputs} - keys == {f"raw/{family}" for family in families}
@@ -75,7 +75,7 @@ def test_a_cpu_continues_the_base_with_its_tokenizers_and_deepspeed(draft, more)
     assert {recipe.model.pretrained, recipe.tokenizer.pretrained} == {"unified-base"}
     assert [(one.level, one.workers, one.optimizer) for one in recipe.stages.values()] == [
         ("large", 2, "sharded_muon")
-    ] * 2
+    ]
     assets = {asset.key: asset for asset in job_assets(recipe)}
     assert ("training/rl" in assets) == recipe.runs_on_cluster
     assert not assets["tokenizer/joint"].inputs
@@ -126,7 +126,7 @@ def test_text_alone_trains_from_scratch(draft):
 def test_the_mixture_is_printed_and_follows_later_sources_and_weights(draft):
     first = draft(["edit", "video"], "model.pretrained=null", explains=True)
     assert first.notes[0].startswith("mixture: edit, video, in shares that also follow")
-    assert "no GRPO" in first.notes[1]
+    assert "GRPO: left out" in first.notes[1]
     assert not any("derived: sources" in note for note in first.notes)
     first.keep_recipe()
     later = draft(["t2i"], "stages.pretrain_large.mixture.video=0", recipe=None, explains=True)

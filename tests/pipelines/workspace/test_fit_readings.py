@@ -45,11 +45,21 @@ def test_the_values_follow_the_users_settings_but_not_a_short_trial(fit):
     assert fit(2e6, "tokens.views.count=7").recipe.tokens.views.count == 7
 
 
-def test_stages_with_equal_packs_share_them_and_have_room_for_both(fit):
+TWO_STAGES = "stages.pretrain_small.warmup_steps=5"
+
+
+def test_the_base_continues_in_one_stage_with_the_steps_of_both(fit):
     recipe = fit(300, recipe="unified-continue", gpus=0).recipe
+    assert (list(recipe.stages), list_limits(recipe)) == (["pretrain_large"], [460])
+
+
+def test_stages_with_equal_packs_share_them_and_have_room_for_both(fit):
+    recipe = fit(300, TWO_STAGES, recipe="unified-continue", gpus=0).recipe
     assert (list_limits(recipe), find_same_as(recipe)) == ([460, 460], [None, "packs/pretrain_small"])
     for change in ("dialogue=true", "packing.fill=0.9", "packing.compact=false", "mixture.t2i=0.1"):
-        other = fit(300, f"stages.pretrain_large.{change}", recipe="unified-continue", gpus=0).recipe
+        other = fit(
+            300, TWO_STAGES, f"stages.pretrain_large.{change}", recipe="unified-continue", gpus=0
+        ).recipe
         assert (list_limits(other), find_same_as(other)) == ([60, 400], [None, None])
 
 
@@ -77,7 +87,7 @@ def test_a_longer_stage_gets_more_packs_and_leaves_the_earlier_stage_alone(fit, 
 
 
 def test_returning_to_the_first_length_keeps_the_shared_packs(fit, tmp_path):
-    fit(300, recipe="unified-continue", gpus=0).keep_recipe()
+    fit(300, TWO_STAGES, recipe="unified-continue", gpus=0).keep_recipe()
     for steps in (20, 100, 200):
         setting = f"stages.pretrain_large.readings.max_steps={steps}"
         (workspace := draft_with_fit(str(tmp_path / "home"), None, [setting])).keep_recipe()

@@ -91,10 +91,10 @@ def test_a_copy_of_the_file_runs_but_refuses_what_it_would_ignore(draft, tmp_pat
         draft(recipe=str(copy))
 
 
-def test_both_recipes_have_the_same_assets(draft):
+def test_both_recipes_have_the_same_assets_but_for_the_first_stage(draft):
     recipes = (draft(recipe=f"unified-{one}").recipe for one in ("continue", "scratch"))
     first, second = ({asset.key for asset in job_assets(recipe)} for recipe in recipes)
-    assert first == second
+    assert first == {key for key in second if not key.endswith("/pretrain_small")}
 
 
 @pytest.mark.parametrize(
@@ -109,7 +109,11 @@ def test_both_recipes_have_the_same_assets(draft):
     ],
 )
 def test_a_chosen_mixture_wins_over_the_limit(draft, settings, is_limited):
-    recipe = draft("sources.edit.uri=edits", *(f"stages.pretrain_large.{one}" for one in settings)).recipe
+    recipe = draft(
+        "sources.edit.uri=edits",
+        "stages.pretrain_small.steps=5",
+        *(f"stages.pretrain_large.{one}" for one in settings),
+    ).recipe
     limits = {
         one.key: one.settings(recipe, None).rebalancing.max_oversampling
         for one in job_assets(recipe)
@@ -121,7 +125,12 @@ def test_a_chosen_mixture_wins_over_the_limit(draft, settings, is_limited):
 
 def test_the_mixture_of_a_variant_or_of_the_launch_form_wins_too(draft, tmp_path):
     changes = {"stages.pretrain_large.mixture": {"t2i": 1, "understanding": 1}}
-    changed = apply_changes(draft().recipe, changes, str(tmp_path / "a.yaml"), str(tmp_path / "home"))
+    changed = apply_changes(
+        draft("stages.pretrain_small.steps=5").recipe,
+        changes,
+        str(tmp_path / "a.yaml"),
+        str(tmp_path / "home"),
+    )
     assert [stage.readings.rebalance for stage in changed.stages.values()] == [True, False]
 
 
