@@ -103,6 +103,7 @@ class Project:
         note: str | None = None,
         experiment: bool = False,
         adopt: bool = False,
+        limit: int | None = None,
     ) -> RunResult:
         """Materialise the selected assets and their dependencies, unless cached; progress goes to stderr.
 
@@ -117,12 +118,14 @@ class Project:
             note: a note on that training.
             experiment: whether to leave the home's recipe and its current model as they are.
             adopt: whether to run as an experiment, and to store the recipe in the home if it succeeds.
+            limit: run a trial with the first so many records of each source, and a few steps of each
+                training. It is written to the subfolder `trial`, and changes nothing else in the home.
         """
         from nextscale.pipelines.api.host_process import protect_host_process
 
         with protect_host_process():
             result = self.build(
-                select, rebuild=rebuild, name=name, note=note, experiment=experiment, adopt=adopt
+                select, rebuild=rebuild, name=name, note=note, experiment=experiment, adopt=adopt, limit=limit
             )
         result.require_whole()
         return result
@@ -137,6 +140,7 @@ class Project:
         note: str | None = None,
         experiment: bool = False,
         adopt: bool = False,
+        limit: int | None = None,
     ) -> RunResult:
         """Materialise assets like `run`, in a program that owns its process, such as the command line.
 
@@ -159,6 +163,12 @@ class Project:
                 explains=True,
                 follows_file=True,
             )
+        if limit is not None:
+            from nextscale.pipelines.api.limited_run import prepare_trial
+
+            if experiment or adopt:
+                raise UserError("a trial never changes the home's recipe", "--limit", "Leave out the other option")
+            workspace = prepare_trial(workspace, limit)
         request = RunRequest(
             select=_join_selection(select),
             rebuild=_join_selection(rebuild),

@@ -103,6 +103,15 @@ def run(
     adopt: AdoptOption = False,
     folder: FolderArgument = None,
     family: FolderFamilyOption = None,
+    limit: Annotated[
+        int | None,
+        typer.Option(
+            min=1,
+            help="Run a trial: the first N records of each source go through every step, with three steps of "
+            "each training. It is written to the home's subfolder `trial`, and changes nothing else.",
+            metavar="N",
+        ),
+    ] = None,
 ) -> None:
     """Train on a folder of data, or run a recipe's pipeline. Only missing or stale outputs are built.
 
@@ -117,6 +126,7 @@ def run(
     Examples:
 
     - `nextscale run ./data`: train on the photos, edits, subjects, videos, pages and texts in this folder
+    - `nextscale run ./data --limit 200`: try the whole pipeline on 200 records of each source
     - `nextscale run ./drawings --recipe folder`: the same, with a recipe of your choice
     - `nextscale run --recipe unified --set sources.edit.uri=./edits --set sources.video.uri=./videos`
     - `nextscale run --fit 128`: train on the same images at 128 pixels, instead of the automatic size
@@ -139,6 +149,7 @@ def run(
         note=note,
         experiment=experiment,
         adopt=adopt,
+        limit=limit,
     )
 
 

@@ -57,6 +57,9 @@ if TYPE_CHECKING:
     from nextscale.assets.partitions import Drops
     from nextscale.assets.planner.status import StageStatus
 
+TRIAL_HOME = "trial"
+"""The subfolder of a home that is the home of `nextscale run --limit`."""
+
 _HISTORY = ("history/runs.db", "history/runs/index.db", "schedules/schedules.db")
 """The paths of Dagster's SQLite databases within its folder, except the event logs of individual runs."""
 

@@ -47,7 +47,7 @@ from nextscale.pipelines.workspace.cleanup.needs import Needs
 from nextscale.pipelines.workspace.cleanup.removal import remove_outputs
 from nextscale.pipelines.workspace.cleanup.source_access import UnreadableSource
 from nextscale.pipelines.workspace.data.embeddings import CACHE as SEARCH_CACHE
-from nextscale.pipelines.workspace.home import Workspace
+from nextscale.pipelines.workspace.home import TRIAL_HOME, Workspace
 from nextscale.pipelines.workspace.models.resolve import stored_models
 
 _IMAGE_DATA = re.compile(
@@ -102,6 +102,7 @@ def purge_home(workspace: Workspace, instance: dg.DagsterInstance) -> PurgeResul
             compact_images(home, min_used=1)
             unused = 0
     storage.remove(storage.join(home, SEARCH_CACHE))  # It has contact sheets of the images.
+    storage.remove(storage.join(home, TRIAL_HOME))
     _forget_runs(instance, {workspace.project().namespace.key(place.asset.key) for place in touched})
     return PurgeResult([place.folder for place in touched], unused, unreadable)
 

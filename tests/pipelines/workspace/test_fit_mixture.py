@@ -42,7 +42,8 @@ def test_any_subset_is_trained_on_and_evaluated_without_other_settings(draft, fa
     recipe = draft(families).recipe
     assert set(recipe.sources.given()) == set(families)
     trained = {*families, *["understanding"] * ("t2i" in families)}
-    assert [set(stage.portions) for stage in recipe.stages.values()] == [trained]
+    stages = 1 if recipe.model.pretrained else 2  # Text alone trains a new model.
+    assert [set(stage.portions) for stage in recipe.stages.values()] == [trained] * stages
     assets = job_assets(recipe)
     keys = {asset.key for asset in assets}
     assert {key for one in assets for key in one.inputs} - keys == {f"raw/{family}" for family in families}
