@@ -182,8 +182,3 @@ class FamilySpec:
     def generates_images(self) -> bool:
         """Whether the family teaches a model to generate images."""
         return self.target not in ("answer", "plain_text")
-
-    @property
-    def teaches_editing(self) -> bool:
-        """Whether the family teaches a model to generate an image after reading an input image."""
-        return self.generates_images and self.images != 1

@@ -1,8 +1,9 @@
 """The models in plain torch: the image tokenizer, the transformer, their losses and sampling.
 
-This package imports nothing else from this project. Read `scales.py` first, then `tokenizer/` and
-`transformer/`. The other files load text tokenizers and published models, count FLOPs and memory, and define
-the GRPO loss.
+This package knows nothing of recipes, homes or jobs, and needs only the light modules of `infra`. Read
+`scales.py` first, then `tokenizer/` and `transformer/`. `inference/` generates with a model that `exports/`
+has loaded, and `auto/` offers it to transformers. The other files load text tokenizers and published models,
+count FLOPs and memory, and define the GRPO loss.
 
 The package uses these terms:
 

@@ -6,7 +6,8 @@ import ast
 import re
 import subprocess
 import sys
-from collections.abc import Iterator
+import tomllib
+from collections.abc import Iterable, Iterator
 from fnmatch import fnmatch
 from functools import cache
 from graphlib import CycleError, TopologicalSorter
@@ -18,7 +19,7 @@ import pytest
 ROOT = Path(__file__).parents[1]
 
 MAY_IMPORT: dict[str, set[str]] = {
-    "model": set(),
+    "model": {"infra"},
     "infra": set(),
     "jobs": {"model", "infra"},
     "assets": {
@@ -46,7 +47,12 @@ MAY_IMPORT: dict[str, set[str]] = {
         "jobs.common.formats.tar_writer",
         "jobs.common.media.images",
         "jobs.common.media.text_checks.results",
-        "jobs.common.media.words",
+        "model.diffusion.settings",
+        "model.exports.folders",
+        "model.exports.shipped_models",
+        "model.images.decoding",
+        "model.inference.settings",
+        "model.levels",
         "jobs.common.vlm.answer_monitor",
         "jobs.curate.texts",
         "jobs.plan.preflight.gpu_use",
@@ -86,8 +92,7 @@ MAY_IMPORT: dict[str, set[str]] = {
         "jobs.common.fingerprints",
         "jobs.common.formats.tar_index",
         "jobs.common.formats.tar_reader",
-        "jobs.generate.options",
-        "jobs.common.models.exported",
+        "jobs.common.models.output_folders",
         "jobs.common.models.finetune_defaults",
         "jobs.common.models.resolve",
         "jobs.common.recipe",
@@ -104,6 +109,15 @@ MAY_IMPORT: dict[str, set[str]] = {
         "jobs.train.held_out.by_family",
         "jobs.common.training.reporting.progress",
         "jobs.common.training.reporting.run_files",
+        "model.diffusion.settings",
+        "model.exports.exported",
+        "model.exports.folders",
+        "model.exports.hub_config",
+        "model.exports.resolve",
+        "model.exports.shipped_models",
+        "model.inference.options",
+        "model.inference.settings",
+        "model.levels",
         "model.transformer.generation.sampling_options",
     },
     "bench": {"model", "infra", "jobs", "assets", "pipelines"},
@@ -420,7 +434,7 @@ def test_no_import_goes_up() -> None:
             "from nextscale.jobs.common.recipe import Recipe",
             "imports nextscale.jobs.common.recipe",
         ),
-        ("model/scales.py", "import nextscale.infra.files.storage", "imports nextscale.infra.files.storage"),
+        ("model/scales.py", "import nextscale.jobs.pack.run", "imports nextscale.jobs.pack.run"),
         ("jobs/pack/run.py", "import nextscale.assets", "jobs/pack/run.py imports nextscale.assets"),
         (
             "assets/tokenize/tokens.py",
@@ -482,9 +496,25 @@ def test_curation_workers_import_no_library_that_only_their_driver_uses() -> Non
     assert_not_imported(modules, ("matplotlib", "ray", "torch", "transformers", "dagster", "openai"))
 
 
-def test_model_needs_only_torch_and_friends() -> None:
-    allowed = {"torch", "transformers", "safetensors", "tokenizers", "numpy", "nextscale", "regex"}
-    allowed |= {"huggingface_hub"}  # which transformers requires
-    for path in sorted((ROOT / "model").rglob("*.py")):
-        outside = {m.split(".")[0] for m in imported(path)} - allowed - set(sys.stdlib_module_names)
-        assert not outside, f"{path.name} imports {outside}"
+def list_libraries(start: Iterable[Path]) -> dict[str, str]:
+    """Return each library that some files import, also through other files, with one file that imports it."""
+    waiting, found = list(start), {}
+    for path in waiting:
+        for module in _modules_imported(path, ROOT):
+            top, *rest = module.split(".")
+            if top != "nextscale":
+                found[top] = path.relative_to(ROOT).as_posix()
+            elif (file := ROOT.joinpath(*rest).with_suffix(".py")).is_file() and file not in waiting:
+                waiting.append(file)
+    return {name: file for name, file in found.items() if name not in sys.stdlib_module_names}
+
+
+def test_the_model_layer_needs_only_the_dependencies_of_its_package() -> None:
+    project = tomllib.loads((ROOT / "model/pyproject.toml").read_text())["project"]
+    needs = [*project["dependencies"], *project["optional-dependencies"]["diffusion"]]
+    allowed = {re.split("[<>=]", one)[0].replace("-", "_") for one in needs}
+    # torch requires fsspec, and OpenCV is imported only to repair a dark 16-bit image.
+    allowed |= {"PIL", "pydantic_core", "fsspec", "cv2"}
+    found = list_libraries((ROOT / "model").rglob("*.py"))
+    assert {name: file for name, file in found.items() if name not in allowed} == {}
+    assert "pyarrow" in list_libraries([ROOT / "jobs/generate/generator.py"])

@@ -84,7 +84,7 @@ GUARDS = {
     "jobs/common/encoders/open_clip_model.py": {
         "open_clip.factory._find_checkpoint_in_dir": "test_a_published_model_embeds_as_open_clip_does"
     },
-    "jobs/common/media/images.py": {
+    "model/images/decoding.py": {
         "truncated": "test_half_a_file_is_truncated",
         "AvifImagePlugin.DEFAULT_MAX_THREADS": "test_pillow_takes_its_avif_threads_from_a_global",
     },

@@ -22,8 +22,8 @@ from pydantic import BaseModel, ValidationError
 
 from nextscale.assets.checks import Published, ThresholdCheck
 from nextscale.infra.families import BASE_FAMILY, BUILT_FROM, FAMILIES, SOURCE_SPECS, import_family_module
+from nextscale.infra.words import letters
 from nextscale.jobs.common.media.text_checks.results import REASONS
-from nextscale.jobs.common.media.words import letters
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.vlm.settings import SUGGESTED_MODEL, Asked
 from nextscale.jobs.curate.glossary import MODEL_HINT

@@ -19,7 +19,7 @@ from nextscale.assets.checks.advice import format_change, read_setting
 from nextscale.infra.families import FAMILY_SPECS
 from nextscale.infra.outputs.document import Family
 from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.tokenize.tokenizer.settings import Level
+from nextscale.model.levels import Level
 
 Sizes = npt.NDArray[np.float64]
 """An array of shape (N, 2) with the width and height in pixels of each image or scale schedule."""

@@ -41,7 +41,7 @@ from nextscale.infra.files import storage
 from nextscale.infra.job import Resources
 from nextscale.infra.outputs.manifest import read_manifest, read_table
 from nextscale.infra.outputs.splits import REASONS, TEST
-from nextscale.jobs.common.media.words import letters
+from nextscale.infra.words import letters
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.vlm.settings import SPEED_ONLY, fills_captions
 from nextscale.jobs.curate.pictures.rules import RULES

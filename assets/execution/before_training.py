@@ -20,9 +20,9 @@ from nextscale.jobs.common.fingerprints.pins import apply_pins
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.corrections.settings import CORRECTED_IMAGES
 from nextscale.jobs.evaluate.settings import CAPTIONS
-from nextscale.jobs.tokenize.tokenizer.settings import Level
 from nextscale.jobs.train.readings import describe_cap, report_readings, size_stage
 from nextscale.jobs.train.settings import Previews
+from nextscale.model.levels import Level
 
 PREVIEW_JOB = "nextscale.jobs.evaluate.watched:run"
 """The entry point of the training job that also generates preview images. Stages with `previews` use it."""

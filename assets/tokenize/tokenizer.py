@@ -24,12 +24,12 @@ from nextscale.jobs.tokenize.tokenizer.pretrained_names import brings_semantic_e
 from nextscale.jobs.tokenize.tokenizer.settings import (
     CodebookSettings,
     FaceSettings,
-    Level,
     TokenizerEvaluationSettings,
     TokenizerSettings,
     TokenizerShared,
 )
 from nextscale.jobs.train.settings import HOW_IT_RUNS
+from nextscale.model.levels import Level
 
 Stage = Literal["pixel", "joint", "decoder"]
 

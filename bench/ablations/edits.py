@@ -25,18 +25,20 @@ from torch import Tensor
 from torch.nn.functional import max_pool2d
 
 from bench.harness import write_result
-from nextscale.jobs.common.media.tensors import to_images, to_tensor
-from nextscale.jobs.common.models.exported import read_exported
+from nextscale.jobs.common.media.tensors import to_tensor
 from nextscale.jobs.common.models.load import load_tokenizer
-from nextscale.jobs.common.models.resolve import find_exported
-from nextscale.jobs.common.models.text_loading import load_text
-from nextscale.jobs.generate.generator import Ask, Generator
-from nextscale.jobs.generate.output_files import images
+from nextscale.jobs.generate.generator import load_generator
 from nextscale.jobs.ingest.sources.settings import EditTask
 from nextscale.jobs.sample_data.scenes.editing.edit import SceneEdit
 from nextscale.jobs.sample_data.scenes.edits import sample_edit
 from nextscale.jobs.sample_data.scenes.truth import truth_of
 from nextscale.jobs.sample_data.scenes.verify import verify
+from nextscale.model.exports.exported import read_exported
+from nextscale.model.exports.resolve import find_exported
+from nextscale.model.exports.text_loading import load_text
+from nextscale.model.images.tensors import to_images
+from nextscale.model.inference.generator import Ask
+from nextscale.model.inference.outputs import images
 from nextscale.model.scales import square
 from nextscale.model.tokenizer import ImageTokenizer
 from nextscale.model.transformer.config import ContextMode, ExtraInput, TransformerConfig
@@ -139,7 +141,7 @@ def with_perfect_copying(task: EditTask) -> dict[str, float]:
     folder = find_exported("builtin")
     settings = read_exported(folder)
     level = settings.levels[settings.level]
-    generator = Generator.load(f"{folder}/transformer", f"{folder}/decoder", level, settings.text_tokenizer)
+    generator = load_generator(f"{folder}/transformer", f"{folder}/decoder", level, settings.text_tokenizer)
     right: Counter[str] = Counter()
     for seed in range(EDITED):
         edit = sample_edit(1, seed, {task: 1})

@@ -44,9 +44,10 @@ from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.jobs.common.charts.sheets import contact_sheet
 from nextscale.jobs.common.encoders.transformers_encoder import PublishedEncoder
 from nextscale.jobs.common.models.load import model_hash
-from nextscale.jobs.generate.generator import Generator, sample_seeds
+from nextscale.jobs.generate.generator import load_generator
 from nextscale.jobs.reinforce.compare import measure_change
 from nextscale.jobs.reinforce.settings import TRAINING
+from nextscale.model.inference.generator import sample_seeds
 from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 
 Flower = tuple[str, str]
@@ -115,7 +116,7 @@ def embed_samples(base: Any, transformer: str, judge: PublishedEncoder, work: Pa
     folder.mkdir(exist_ok=True)
     load = cache(
         partial(
-            Generator.load,
+            load_generator,
             transformer,
             base.tokenizer,
             level,

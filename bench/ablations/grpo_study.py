@@ -30,21 +30,22 @@ from nextscale.infra.files.storage import publish_bytes
 from nextscale.infra.outputs.manifest import Output, digest, read_table
 from nextscale.jobs.common.charts.bars import loss_curves
 from nextscale.jobs.common.fingerprints.places import as_compared
-from nextscale.jobs.common.media.tensors import to_images
-from nextscale.jobs.common.models.exported import read_exported
-from nextscale.jobs.common.models.resolve import find_exported
 from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.common.training.loop import Task
 from nextscale.jobs.common.training.process_group import ALONE
 from nextscale.jobs.common.training.reporting.publish import METRICS, WINDOW, is_trained
-from nextscale.jobs.evaluate.settings import Sampling
-from nextscale.jobs.generate.generator import Ask, Generator, of_images
-from nextscale.jobs.generate.output_files import images
+from nextscale.jobs.generate.generator import load_generator
 from nextscale.jobs.reinforce.flow_grpo_server import make_server
 from nextscale.jobs.reinforce.run import reinforce
 from nextscale.jobs.reinforce.settings import HOW_IT_RUNS, Reinforcement, ReinforceSettings
 from nextscale.jobs.sample_data.scenes.prompts import random_prompts
 from nextscale.jobs.sample_data.scenes.verify import verify
+from nextscale.model.exports.exported import read_exported
+from nextscale.model.exports.resolve import find_exported
+from nextscale.model.images.tensors import to_images
+from nextscale.model.inference.generator import Ask, of_images
+from nextscale.model.inference.outputs import images
+from nextscale.model.inference.settings import Sampling
 from nextscale.model.transformer.generation.generate import generate
 from nextscale.model.transformer.generation.writer import Request
 
@@ -167,7 +168,7 @@ def run(home: str, model: str, changes: dict[str, Any], seed: int) -> dict[str, 
 def evaluate(model: str, transformer: str) -> dict[str, list[float]]:
     """Generate an image for each held-out prompt, and return each metric as a list of per-prompt values."""
     exported, prompts = read_exported(model), [*HELD_OUT, *SINGLE]
-    generator = Generator.load(transformer, f"{model}/decoder", exported.levels[exported.level], "builtin")
+    generator = load_generator(transformer, f"{model}/decoder", exported.levels[exported.level], "builtin")
     requests = [
         Request(seed=seed, context=generator.context(Ask(prompt.text)), schedule=generator.schedule)
         for seed, prompt in enumerate(prompts)

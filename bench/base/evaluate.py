@@ -31,7 +31,7 @@ from bench.quality.photo_judges import FLOWERS, embed_with_dinov2, make_images_o
 from nextscale.infra.config.inference import Inference
 from nextscale.jobs.common.charts.sheets import contact_sheet
 from nextscale.jobs.common.media.images import decode, fit
-from nextscale.jobs.common.media.tensors import to_images, to_tensor
+from nextscale.jobs.common.media.tensors import to_tensor
 from nextscale.jobs.common.media.videos import Video
 from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.curate.subject.documents import instruction
@@ -41,6 +41,7 @@ from nextscale.jobs.evaluate.judges import load_judge
 from nextscale.jobs.evaluate.scores import precision_recall
 from nextscale.jobs.generate import output_files
 from nextscale.jobs.tokenize.tokenizer.latents import cache_latents
+from nextscale.model.images.tensors import to_images
 from nextscale.model.scales import ScaleSchedule
 
 SAMPLES, EDITS_PER_KIND, PAIRS_PER_VIDEO, SHOWN = 100, 3, 4, 8

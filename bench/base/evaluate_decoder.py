@@ -27,8 +27,9 @@ from bench.base.photos import read_photos
 from bench.harness import write_result
 from bench.quality.photo_judges import load_judge
 from nextscale.jobs.common.charts.sheets import reconstruction_sheet
-from nextscale.jobs.common.media.tensors import to_images, to_tensor
+from nextscale.jobs.common.media.tensors import to_tensor
 from nextscale.jobs.common.models.small_decoder import load_small_decoder
+from nextscale.model.images.tensors import to_images
 
 PHOTOS = 20
 """The number of photos of flowers, and of other subjects."""

@@ -42,8 +42,8 @@ from bench.quality.photo_judges import (
 )
 from nextscale.infra.hardware.allocator import keep_freed_memory
 from nextscale.jobs.common.charts.sheets import SampleRow, sample_sheet
-from nextscale.jobs.common.media.tensors import to_images
 from nextscale.jobs.evaluate.scores import precision_recall
+from nextscale.model.images.tensors import to_images
 from nextscale.model.tokenizer import ImageTokenizer
 from nextscale.model.transformer.config import Passes
 

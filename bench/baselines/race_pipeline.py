@@ -25,11 +25,12 @@ from bench.harness import kept
 from bench.orchestration.demo import nextscale, status
 from nextscale.jobs.common.formats.token_readers import DocumentReader, read_on
 from nextscale.jobs.common.models.load import load_tokenizer
-from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.common.training.checkpoints.reading import read_checkpoint
-from nextscale.jobs.evaluate.settings import Sampling
-from nextscale.jobs.generate.generator import Ask, Generator, of_images, sample_seeds
+from nextscale.jobs.generate.generator import load_generator
 from nextscale.jobs.train.start import overwrite
+from nextscale.model.exports.text_loading import load_text
+from nextscale.model.inference.generator import Ask, of_images, sample_seeds
+from nextscale.model.inference.settings import Sampling
 from nextscale.model.tokenizer import ImageTokenizer
 from nextscale.model.transformer.generation.generate import generate
 from nextscale.model.transformer.sequence.layout import ImagePart
@@ -153,7 +154,7 @@ class Transformer:
     def __init__(self, pipeline: Pipeline, step: int) -> None:
         folder, tokenizer = (pipeline.outputs[asset]["folder"] for asset in (TRANSFORMER, TOKENIZER))
         text = pipeline.recipe.model.text_tokenizer
-        self._generator, self._pipeline = Generator.load(folder, tokenizer, pipeline.level, text), pipeline
+        self._generator, self._pipeline = load_generator(folder, tokenizer, pipeline.level, text), pipeline
         with torch.no_grad():
             overwrite(self._generator.transformer, read_checkpoint(folder, step))
 

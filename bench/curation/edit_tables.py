@@ -27,7 +27,7 @@ from PIL import Image
 
 from bench.curation.imagefolder import Figures, run
 from bench.harness import write_result
-from nextscale.jobs.common.media.encoding import encode_image
+from nextscale.model.images.encoding import encode_image
 
 GROUP_ROWS = 100
 """The number of rows per row group, which is what `datasets` writes for images."""

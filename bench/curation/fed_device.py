@@ -29,7 +29,7 @@ import numpy as np
 from PIL import Image
 
 from bench.harness import RESULTS, describe_run, write_result
-from nextscale.jobs.common.media.encoding import encode_image
+from nextscale.model.images.encoding import encode_image
 
 ROOT = Path(__file__).parents[2]
 SHARDS = {"tars": (64, 1000, 1000), "folder": (256, 256, 256)}

@@ -21,11 +21,12 @@ from PIL import Image, ImageDraw, ImageEnhance, ImageFilter, ImageFont, ImageOps
 
 from bench.data import fashion_data
 from bench.harness import write_result
-from nextscale.jobs.common.media.images import decode, decode_rgba
+from nextscale.jobs.common.media.images import decode
 from nextscale.jobs.curate.pictures.decisions import decide
 from nextscale.jobs.curate.pictures.measures import SCORES_SCHEMA, score_row
 from nextscale.jobs.curate.pictures.settings import Duplicates, Filters
 from nextscale.jobs.ingest.sources import Record
+from nextscale.model.images.decoding import decode_rgba
 
 GARMENTS, PLANTED, SIDE = 500, 100, 224
 OF_PHOTOS = Duplicates(max_distance=10, max_colour_difference=24)

@@ -21,10 +21,10 @@ from PIL import Image, ImageOps
 from bench.curation.updates import cut_tiles
 from bench.scorecard.copies import plant_cases
 from bench.scorecard.scoring import Setup
-from nextscale.jobs.common.media.encoding import encode_image
 from nextscale.jobs.common.media.images import decode
 from nextscale.jobs.curate.pictures.altered_copies import MIN_ENTROPY
 from nextscale.jobs.curate.pictures.measures import measure
+from nextscale.model.images.encoding import encode_image
 
 IMAGES, EMBEDDED = 200_000, 20_000
 ENCODER, SIDE = "facebook/dinov2-small", 56

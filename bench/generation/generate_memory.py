@@ -22,9 +22,9 @@ from torch.overrides import TorchFunctionMode
 from torch.utils._python_dispatch import TorchDispatchMode
 from torch.utils._pytree import tree_leaves
 
-from nextscale.jobs.evaluate.settings import Sampling
-from nextscale.jobs.generate.device import tokenizer_dtype
-from nextscale.jobs.generate.generator import Ask, Generator
+from nextscale.model.inference.device import tokenizer_dtype
+from nextscale.model.inference.generator import Ask, Generator
+from nextscale.model.inference.settings import Sampling
 from nextscale.model.memory import GIB, MemoryCounter
 from nextscale.model.meta_init import allocate, init_on_meta
 from nextscale.model.scales import nearest, table14

@@ -24,12 +24,12 @@ from bench.gpu.gpu_test import Checks, run_each
 from nextscale.infra.config.inference import Inference
 from nextscale.jobs.common.encoders.encoder import load_encoder
 from nextscale.jobs.common.media.tensors import compute_dtype, to_tensor
-from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.common.training.precision import INITIAL_SCALE, how_to_compute
-from nextscale.jobs.generate.model import Model
 from nextscale.jobs.tokenize.extract.codes import AS_IT_IS, PictureEncoder
 from nextscale.jobs.tokenize.extract.prepare import Picture
+from nextscale.model.exports.text_loading import load_text
+from nextscale.model.inference.model import Model
 from nextscale.model.scales import ScaleSchedule, square
 from nextscale.model.tokenizer import Correction, ImageTokenizer
 from nextscale.model.transformer.generation.sampling import SamplingOptions

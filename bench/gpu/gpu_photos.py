@@ -23,14 +23,14 @@ from bench.gpu.gpu_test import Checks, run_each
 from bench.gpu.random_networks import save_autoencoder
 from nextscale.jobs.common.media.tensors import computing_on, to_tensor
 from nextscale.jobs.common.models.load import load_transformer
-from nextscale.jobs.common.models.resolve import require_export
-from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.common.training.optimizers.engine import start_engine
 from nextscale.jobs.common.training.precision import PADDED_TO
 from nextscale.jobs.common.training.process_group import World
 from nextscale.jobs.tokenize.extract.prepare import Picture
 from nextscale.jobs.tokenize.extract.settings import Views
 from nextscale.jobs.tokenize.extract.views import canvas
+from nextscale.model.exports.resolve import require_export
+from nextscale.model.exports.text_loading import load_text
 from nextscale.model.scales import square
 from nextscale.model.tokenizer import Correction, ImageTokenizer
 from nextscale.model.tokenizer.autoencoder import config_for, load_networks

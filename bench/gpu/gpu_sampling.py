@@ -22,7 +22,7 @@ import torch
 from bench.gpu.gpu_test import Checks, run_each
 from nextscale.jobs.common.media.tensors import compute_dtype
 from nextscale.jobs.common.models.load import load_transformer
-from nextscale.jobs.common.models.resolve import require_export
+from nextscale.model.exports.resolve import require_export
 from nextscale.model.scales import square
 from nextscale.model.transformer.generation.generate import generate
 from nextscale.model.transformer.generation.sampling import SamplingOptions, TextSampling

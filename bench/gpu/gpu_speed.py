@@ -26,11 +26,11 @@ from nextscale.infra.hardware.machines import local_gpus
 from nextscale.jobs.common.media.tensors import compute_dtype
 from nextscale.jobs.common.training.optimizers.engine import start_engine
 from nextscale.jobs.common.training.process_group import World
-from nextscale.jobs.evaluate.settings import Sampling
-from nextscale.jobs.generate.device import tokenizer_dtype
-from nextscale.jobs.generate.generator import Ask, Generator
-from nextscale.jobs.generate.output_files import images
 from nextscale.jobs.plan.estimate.gpu_cards import weakest_card
+from nextscale.model.inference.device import tokenizer_dtype
+from nextscale.model.inference.generator import Ask, Generator
+from nextscale.model.inference.outputs import images
+from nextscale.model.inference.settings import Sampling
 from nextscale.model.meta_init import allocate, init_on_meta
 from nextscale.model.scales import nearest, square, table14
 from nextscale.model.text import load_text_tokenizer

@@ -24,9 +24,9 @@ from bench.quality.scenes import PACKAGES
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.manifest import read_table
 from nextscale.jobs.common.training.reporting.publish import METRICS
-from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.evaluate.tasks.solve import solve_examples
-from nextscale.jobs.generate.generator import Generator
+from nextscale.jobs.generate.generator import load_generator
+from nextscale.model.inference.settings import Sampling
 from nextscale.pipelines.workspace.home import Workspace, resume
 from nextscale.pipelines.workspace.recipes.variants import Run, runs_of
 
@@ -70,7 +70,7 @@ def score_run(home: str, run: Run) -> dict[str, Any]:
     """Return a trained model's accuracies, and its held-out losses at each checkpoint."""
     folders = {place.asset.key: place.folder for place in Workspace(home, run.recipe).places()}
     training, level = folders["training/pretrain"], run.recipe.levels["shapes"]
-    generator = Generator.load(training, folders["tokenizer/decoder"], level, run.recipe.model.text_tokenizer)
+    generator = load_generator(training, folders["tokenizer/decoder"], level, run.recipe.model.text_tokenizer)
     examples, scores = shapes.make_generations(TESTS), dict[str, Any]()
     for name, sampling in _SAMPLINGS.items():
         results = solve_examples(generator, examples, sampling)

@@ -27,13 +27,14 @@ from bench.nextflow.study import LANGUAGE_MODEL, SCHEDULE, SIDE, STAGES, list_br
 from bench.quality.scenes import PACKAGES, share
 from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.jobs.common.charts.sheets import contact_sheet
-from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.evaluate.tasks.solve import solve_examples
-from nextscale.jobs.generate.generator import Ask, Generator
+from nextscale.jobs.generate import generator as generators
 from nextscale.jobs.sample_data.scenes.checks import Parts, join_texts, list_images
 from nextscale.jobs.sample_data.scenes.tasks import Example
-from nextscale.jobs.tokenize.tokenizer.settings import Level
 from nextscale.jobs.train.held_out.prose_record import PROSE
+from nextscale.model.inference.generator import Ask, Generator
+from nextscale.model.inference.settings import Sampling
+from nextscale.model.levels import Level
 from nextscale.model.text import load_text_tokenizer
 from nextscale.model.transformer.sequence.layout import TextPart, pack
 
@@ -109,7 +110,7 @@ def load_generator(folder: Path, stage: str, changes: dict[str, Any] | None = No
     project.build(f"training/{stage}")
     (model,), (tokenizer,) = (project.folders(key) for key in (f"training/{stage}", "tokenizer/decoder"))
     level = Level(schedule=SCHEDULE, cell=8)
-    return Generator.load(model, tokenizer, level, LANGUAGE_MODEL)
+    return generators.load_generator(model, tokenizer, level, LANGUAGE_MODEL)
 
 
 @torch.no_grad()

@@ -21,6 +21,7 @@ from tempfile import TemporaryDirectory
 from typing import Any
 
 from bench.harness import write_result
+from nextscale.jobs.generate.generator import load_generator
 
 PACKAGES = ["dagster", "deepspeed", "ray", "torch", "transformers"]
 TASKS = "evaluation/sft/tasks"
@@ -69,7 +70,6 @@ def score_shuffled_instructions(home: str) -> dict[str, float]:
     # These imports are slow, and other benchmarks need only this module's helpers.
     from nextscale import Project
     from nextscale.jobs.evaluate.tasks.solve import solve_examples
-    from nextscale.jobs.generate.generator import Generator
     from nextscale.jobs.sample_data.scenes.one_shape_tasks import list_tasks
     from nextscale.jobs.sample_data.scenes.tasks import TEST_SEED
     from nextscale.pipelines.workspace.home import resume
@@ -77,7 +77,7 @@ def score_shuffled_instructions(home: str) -> dict[str, float]:
     recipe, folders = resume(home).recipe, {one.asset: str(one.folder) for one in Project(home=home).status()}
     assert recipe.task_evaluation is not None
     parts = folders["training/sft"], folders["tokenizer/decoder"]
-    generator, scores = Generator.load(*parts, recipe.levels["demo"], recipe.model.text_tokenizer), {}
+    generator, scores = load_generator(*parts, recipe.levels["demo"], recipe.model.text_tokenizer), {}
     for task in list_tasks():
         tests = task.make_examples(TEST_SEED, recipe.task_evaluation.examples)
         if len(tests[0].request) > 1:

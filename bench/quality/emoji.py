@@ -33,7 +33,7 @@ from nextscale.jobs.common.charts.sheets import contact_sheet
 from nextscale.jobs.common.media.tensors import to_tensor
 from nextscale.jobs.evaluate.judges import EncoderJudge, load_judge
 from nextscale.jobs.evaluate.scores import nearest_neighbours, prompt_agreement
-from nextscale.jobs.generate.generator import Generator
+from nextscale.jobs.generate.generator import load_generator
 from nextscale.pipelines.workspace.models.resolve import find_model
 
 JUDGE = "google/siglip-base-patch16-224"
@@ -64,7 +64,7 @@ class Model:
     def __init__(self, name: str | None, home: str | None) -> None:
         found = find_model(name, home).trained
         level = found.levels[found.level]
-        self._generator = Generator.load(found.transformer, found.tokenizer, level, found.text_tokenizer)
+        self._generator = load_generator(found.transformer, found.tokenizer, level, found.text_tokenizer)
         self.sampling = found.sampling
 
     def sample(self, cases: Sequence[Case], seed: int) -> list[Image.Image]:

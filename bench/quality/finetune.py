@@ -25,15 +25,16 @@ from bench.data.hearts_data import LOOKS, caption, write_hearts
 from bench.harness import write_result
 from bench.orchestration.demo import nextscale
 from nextscale.jobs.common.charts.sheets import SampleRow, sample_grid
-from nextscale.jobs.common.fingerprints.shipped_models import export_part
 from nextscale.jobs.common.media.tensors import to_tensor
-from nextscale.jobs.common.models.exported import Exported, read_exported
-from nextscale.jobs.common.models.resolve import find_exported
-from nextscale.jobs.generate.generator import Ask, Generator, of_images
-from nextscale.jobs.generate.output_files import images
+from nextscale.jobs.generate.generator import load_generator
 from nextscale.jobs.sample_data.scenes.prompts import random_prompts
 from nextscale.jobs.sample_data.scenes.verify import verify
 from nextscale.jobs.sample_data.scenes.world import KINDS
+from nextscale.model.exports.exported import Exported, read_exported
+from nextscale.model.exports.resolve import find_exported
+from nextscale.model.exports.shipped_models import export_part
+from nextscale.model.inference.generator import Ask, Generator, of_images
+from nextscale.model.inference.outputs import images
 from nextscale.model.transformer.generation.generate import generate
 
 JUDGE = "google/siglip-base-patch16-224"
@@ -87,7 +88,7 @@ def load(model: str) -> tuple[Generator, Exported]:
     folder = find_exported(model)
     found = read_exported(folder)
     parts = f"{folder}/transformer", str(export_part(folder, "decoder"))
-    return Generator.load(*parts, found.levels[found.level], found.text_tokenizer), found
+    return load_generator(*parts, found.levels[found.level], found.text_tokenizer), found
 
 
 def reconstruct(shown: Sequence[Image.Image]) -> list[Image.Image]:

@@ -38,12 +38,14 @@ from bench.quality.photo_judges import (
 )
 from nextscale.infra.config.inference import Inference
 from nextscale.jobs.common.charts.sheets import reconstruction_sheet
-from nextscale.jobs.common.media.images import decode, fit_to
-from nextscale.jobs.common.media.tensors import to_images, to_tensor
+from nextscale.jobs.common.media.images import decode
+from nextscale.jobs.common.media.tensors import to_tensor
 from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.evaluate.embed import _Thumbnails
 from nextscale.jobs.evaluate.scores import find_copies
-from nextscale.jobs.tokenize.tokenizer.garbling import LEAST_PSNR, thumbnail_psnr
+from nextscale.model.images.resizing import fit_to
+from nextscale.model.images.tensors import to_images
+from nextscale.model.inference.garbling import LEAST_PSNR, thumbnail_psnr
 from nextscale.model.scales import square
 
 SAMPLES, COMPARED, THINGS, LARGE, SUBJECT_PHOTOS = 200, 100, 60, 20, 20

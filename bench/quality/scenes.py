@@ -18,12 +18,8 @@ from typing import Any
 from scipy.stats import binomtest
 
 from bench.harness import write_result
-from nextscale.jobs.common.fingerprints.shipped_models import export_part
-from nextscale.jobs.common.media.tensors import to_images, to_tensor
-from nextscale.jobs.common.models.exported import Exported, read_exported
-from nextscale.jobs.common.models.resolve import find_exported
-from nextscale.jobs.generate.generator import Ask, Generator
-from nextscale.jobs.generate.output_files import images, texts
+from nextscale.jobs.common.media.tensors import to_tensor
+from nextscale.jobs.generate.generator import load_generator
 from nextscale.jobs.ingest.sources.settings import EditTask
 from nextscale.jobs.sample_data.scenes.captions import phrase
 from nextscale.jobs.sample_data.scenes.draw import draw
@@ -48,6 +44,12 @@ from nextscale.jobs.sample_data.scenes.world import (
     random_for,
     sample_scene,
 )
+from nextscale.model.exports.exported import Exported, read_exported
+from nextscale.model.exports.resolve import find_exported
+from nextscale.model.exports.shipped_models import export_part
+from nextscale.model.images.tensors import to_images
+from nextscale.model.inference.generator import Ask, Generator
+from nextscale.model.inference.outputs import images, texts
 
 PACKAGES = ["torch", "transformers"]
 TASKS: tuple[EditTask, ...] = ("recolour", "add", "remove", "move")
@@ -70,7 +72,7 @@ def main() -> None:
     options = parse()
     folder = find_exported(options.model)
     settings = read_exported(folder)
-    generator = Generator.load(
+    generator = load_generator(
         f"{folder}/transformer",
         str(export_part(folder, "decoder")),
         settings.levels[settings.level],

@@ -20,14 +20,15 @@ from typing import Any
 
 from bench.harness import RESULTS, write_result
 from bench.quality.scenes import PACKAGES, TASKS, claims, share
-from nextscale.jobs.common.fingerprints.shipped_models import export_part
-from nextscale.jobs.common.models.exported import read_exported
-from nextscale.jobs.common.models.resolve import find_exported
 from nextscale.jobs.evaluate.tasks.solve import solve_examples
-from nextscale.jobs.generate.generator import Generator
+from nextscale.jobs.generate import generator as generators
 from nextscale.jobs.sample_data.scenes.checks import join_texts, list_images
 from nextscale.jobs.sample_data.scenes.tasks import TEST_SEED, Example, Task, list_tasks, make_next_frames
 from nextscale.jobs.sample_data.scenes.world import sample_scene
+from nextscale.model.exports.exported import read_exported
+from nextscale.model.exports.resolve import find_exported
+from nextscale.model.exports.shipped_models import export_part
+from nextscale.model.inference.generator import Generator
 
 VALIDATION_SEED = 2_000_000
 CHECKPOINTS = "tasks-checkpoints"
@@ -61,7 +62,7 @@ def load_generator(model: str) -> Generator:
     folder = find_exported(model)
     settings = read_exported(folder)
     decoder, level = str(export_part(folder, "decoder")), settings.levels[settings.level]
-    return Generator.load(f"{folder}/transformer", decoder, level, settings.text_tokenizer)
+    return generators.load_generator(f"{folder}/transformer", decoder, level, settings.text_tokenizer)
 
 
 def score_tasks(

@@ -51,7 +51,7 @@ from nextscale.jobs.tokenize.extract.plan import Plan, Tar, tar_units
 from nextscale.jobs.tokenize.extract.prepare import Picture, Prepared, prepare
 from nextscale.jobs.tokenize.extract.settings import Tokens, TokensSettings
 from nextscale.jobs.tokenize.extract.unit import GROUP_DOCUMENTS, Extractor
-from nextscale.jobs.tokenize.tokenizer.settings import Level
+from nextscale.model.levels import Level
 from nextscale.model.scales import ScaleSchedule, table14
 from nextscale.model.text import load_text_tokenizer
 from nextscale.model.tokenizer import Correction, ImageTokenizer, TokenizerConfig

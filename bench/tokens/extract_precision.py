@@ -22,13 +22,14 @@ from PIL import Image
 
 from bench.harness import write_result
 from nextscale.infra.config.inference import Inference
-from nextscale.jobs.common.media.images import decode, fit_to
+from nextscale.jobs.common.media.images import decode
 from nextscale.jobs.common.models.load import load_tokenizer
 from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.sample_data.scenes.sample import make_sample
 from nextscale.jobs.tokenize.extract.codes import AS_IT_IS, PictureEncoder, to_pixels
 from nextscale.jobs.tokenize.extract.prepare import Picture
-from nextscale.jobs.tokenize.tokenizer.settings import Level
+from nextscale.model.images.resizing import fit_to
+from nextscale.model.levels import Level
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer import ImageTokenizer
 

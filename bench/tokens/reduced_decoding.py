@@ -18,8 +18,8 @@ import numpy as np
 from PIL import Image
 
 from bench.harness import write_result
-from nextscale.jobs.common.media.encoding import encode_image
 from nextscale.jobs.common.media.images import decode_covering, fit
+from nextscale.model.images.encoding import encode_image
 
 SIZE, TILE = (4000, 3000), 345
 

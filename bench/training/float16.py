@@ -28,11 +28,11 @@ from bench.gpu.gpu_agreement import PROMPTS, closeness, generate_examples
 from bench.harness import write_result
 from nextscale.jobs.common.models.load import new_transformer
 from nextscale.jobs.common.models.settings import Model
-from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.common.training.optimizers.deepspeed_setup import import_deepspeed
 from nextscale.jobs.common.training.optimizers.engine import start_engine
 from nextscale.jobs.common.training.process_group import ALONE
 from nextscale.jobs.train.held_out.prose import read_paragraphs
+from nextscale.model.exports.text_loading import load_text
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.network.bucketed_attention import BucketedAttention
 from nextscale.model.transformer.sequence.layout import ImagePart, PackedBatch, Part, TextPart, pack

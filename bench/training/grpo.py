@@ -18,16 +18,16 @@ import numpy as np
 import torch
 
 from bench.harness import seconds_in_turn, write_result
-from nextscale.jobs.common.models.exported import read_exported
 from nextscale.jobs.common.models.load import load_transformer
-from nextscale.jobs.common.models.resolve import find_exported
 from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.common.training.loop import Task
 from nextscale.jobs.common.training.process_group import alone
 from nextscale.jobs.reinforce.run import reinforce
 from nextscale.jobs.reinforce.settings import Reinforcement, ReinforceSettings
-from nextscale.jobs.tokenize.tokenizer.settings import Level
+from nextscale.model.exports.exported import read_exported
+from nextscale.model.exports.resolve import find_exported
 from nextscale.model.grpo import Objective, policy_loss
+from nextscale.model.levels import Level
 from nextscale.model.scales import nearest
 from nextscale.model.transformer.generation.sampling import SamplingOptions
 from nextscale.model.transformer.generation.scoring import code_log_probabilities

@@ -37,7 +37,7 @@ LIMITS = {
         "bytes of the data files that are copied with a plug-in": "infra.plugins.archive:MAX_DATA_BYTES",
     },
     "Generating and serving": {
-        "bytes of an input image": "jobs.generate.options:MAX_IMAGE_BYTES",
+        "bytes of an input image": "model.inference.options:MAX_IMAGE_BYTES",
         "bytes of a prompt file": "jobs.generate.prompt_files:MAX_BYTES",
         "bytes of a request": "infra.system.web:MAX_BODY_BYTES",
         "input images of a request": "jobs.generate.serve.bodies:MAX_PICTURES",

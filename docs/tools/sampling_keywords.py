@@ -10,7 +10,7 @@ import textwrap
 
 from nextscale.model.transformer.generation.sampling_options import OPTIONS, TYPES
 
-KEYWORDS_FILE = "jobs/generate/sampling_keywords.py"
+KEYWORDS_FILE = "model/inference/sampling_keywords.py"
 
 _LINE_LENGTH = 110
 _HEADER = '''\

@@ -5,9 +5,9 @@ from __future__ import annotations
 from functools import lru_cache, partial
 from pathlib import Path
 
+from nextscale.infra.digests import digest
 from nextscale.infra.files import storage
 from nextscale.infra.files.caches import read_entry, recall_text, write_entry
-from nextscale.infra.outputs.manifest import digest
 
 LARGE = 16 << 20
 """The minimum size in bytes of a file whose checksum is cached on disk for later processes."""

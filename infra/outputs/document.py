@@ -6,32 +6,16 @@ A document is an ordered list of text and image segments. This file also defines
 from __future__ import annotations
 
 import hashlib
-from operator import not_
 from typing import Annotated, Any, Literal
 
 from pydantic import BaseModel, ConfigDict, Field
 
 from nextscale.infra.families import BASE_FAMILY, SPECS
 from nextscale.infra.families import Family as Family
+from nextscale.infra.outputs.text_segment import TextSegment as TextSegment
 
 REDACTED = "redacted_addresses"
 """The key in a document's and in a manifest's metadata that counts the redacted e-mail addresses."""
-
-
-class TextSegment(BaseModel):
-    """A piece of text in a document. `loss` says whether the training loss is computed on it."""
-
-    model_config = ConfigDict(frozen=True, extra="forbid")
-    kind: Literal["text"] = "text"
-    text: str
-    loss: bool = True
-    is_masked_answer: bool = Field(default=False, exclude_if=not_)
-    """Whether a text without a loss is an assistant's turn, which later turns refer to."""
-
-    @property
-    def is_answer(self) -> bool:
-        """Whether the text is not part of a question or of a system prompt."""
-        return self.loss or self.is_masked_answer
 
 
 class ImageSegment(BaseModel):

@@ -13,7 +13,6 @@ is resumed unit by unit. A changed recipe writes to another folder, so nothing i
 
 from __future__ import annotations
 
-import hashlib
 import io
 import json
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -26,6 +25,7 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 from pydantic import BaseModel, ConfigDict, Field, ValidationError
 
+from nextscale.infra.digests import digest as digest
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import Counts
@@ -105,12 +105,6 @@ class Manifest(BaseModel):
     def paths(self, suffix: str) -> list[str]:
         """Return the relative paths of the output's files that end in `suffix`, in the manifest's order."""
         return [f.path for f in self.files if f.path.endswith(suffix)]
-
-
-def digest(value: Any) -> str:
-    """Return the hex SHA-256 of a JSON-serialisable value, independent of the order of its keys."""
-    text = json.dumps(value, sort_keys=True, separators=(",", ":"), ensure_ascii=False, allow_nan=False)
-    return hashlib.sha256(text.encode()).hexdigest()
 
 
 def fingerprint(asset: str, version: str, settings: dict[str, Any], inputs: dict[str, list[str]]) -> str:

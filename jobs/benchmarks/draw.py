@@ -16,6 +16,7 @@ from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
+from nextscale.infra.words import normalise
 from nextscale.jobs.benchmarks.prompts import read_prompts
 from nextscale.jobs.benchmarks.score import DRAWN, picture_path
 from nextscale.jobs.benchmarks.settings import DrawSettings, _AnyKind
@@ -23,11 +24,11 @@ from nextscale.jobs.benchmarks.suite import Case, load_suite
 from nextscale.jobs.common.fingerprints.baseline import dump_compactly
 from nextscale.jobs.common.media.images import decode
 from nextscale.jobs.common.runtime.units import Unit, run_units
-from nextscale.jobs.curate.captions import normalise
 from nextscale.jobs.generate.device import job_device
-from nextscale.jobs.generate.generator import Ask, Generator, refined_by, sample_seeds
-from nextscale.jobs.generate.output_files import images, png_bytes, texts
-from nextscale.jobs.tokenize.diffusion.settings import Refiner
+from nextscale.jobs.generate.generator import load_generator
+from nextscale.model.diffusion.settings import Refiner
+from nextscale.model.inference.generator import Ask, refined_by, sample_seeds
+from nextscale.model.inference.outputs import images, png_bytes, texts
 from nextscale.model.scales import nearest
 
 
@@ -63,7 +64,7 @@ class Drawer:
         torch.set_num_threads(1)  # floating-point sums depend on the number of threads
         _, stage, name = spec.asset.split("/")
         models = only_input(spec, f"training/{stage}"), only_input(spec, "tokenizer/decoder")
-        generator = Generator.load(
+        generator = load_generator(
             *models,
             spec.settings.level,
             spec.settings.text_tokenizer,

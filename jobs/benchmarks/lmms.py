@@ -39,11 +39,12 @@ from nextscale.jobs.benchmarks.settings import LmmsEval, LmmsSettings
 from nextscale.jobs.benchmarks.summary import Score, Summary, Z, earlier_alike, publish_summary
 from nextscale.jobs.common.fingerprints.baseline import dump_compactly
 from nextscale.jobs.common.fingerprints.places import as_compared
-from nextscale.jobs.generate.output_files import png_bytes
+from nextscale.jobs.common.models.output_folders import OUTPUTS
 from nextscale.jobs.generate.serve.api import create_api
 from nextscale.jobs.generate.serve.engine import Engine
 from nextscale.jobs.generate.serve.order import Accepted, Ended, Order, Picture, Text
-from nextscale.jobs.generate.serve.settings import Trained
+from nextscale.model.inference.outputs import png_bytes
+from nextscale.model.inference.settings import Trained
 
 TABLE_13 = {
     "mmstar/average": "MMStar",
@@ -219,7 +220,13 @@ class _CachingBackend:
         stage, drawing = self.spec.asset.split("/")[1], self.spec.settings.drawing
         models = only_input(self.spec, f"training/{stage}"), only_input(self.spec, "tokenizer/decoder")
         trained = Trained(
-            "nextscale", *models, stage, {stage: drawing.level}, drawing.text_tokenizer, drawing.sampling
+            "nextscale",
+            *models,
+            stage,
+            {stage: drawing.level},
+            drawing.text_tokenizer,
+            drawing.sampling,
+            folders=OUTPUTS,
         )
         self._model = _InThread(Engine(trained, 1))
 

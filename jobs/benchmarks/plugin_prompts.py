@@ -11,7 +11,7 @@ from typing import Any
 from PIL import Image
 
 from nextscale.infra.plugins.return_values import BadValueError, describe_value, text
-from nextscale.jobs.common.media.encoding import encode_image
+from nextscale.model.images.encoding import encode_image
 
 
 def prompt_row(value: Any) -> tuple[dict[str, Any], list[bytes]]:

@@ -41,8 +41,7 @@ from nextscale.jobs.benchmarks.settings import (
     _AnyKind,
 )
 from nextscale.jobs.benchmarks.suite import Question, load_suite
-from nextscale.jobs.common.fingerprints.places import as_compared, content_of
-from nextscale.jobs.common.media.encoding import message_part
+from nextscale.jobs.common.fingerprints.places import as_compared
 from nextscale.jobs.common.media.images import decode
 from nextscale.jobs.common.runtime.ahead import Load, ahead
 from nextscale.jobs.common.vlm import question as vlm
@@ -58,6 +57,8 @@ from nextscale.jobs.reinforce.settings import ObjectsReward
 from nextscale.jobs.sample_data.scenes.find import find_shapes
 from nextscale.jobs.sample_data.scenes.truth import Truth
 from nextscale.jobs.sample_data.scenes.verify import judge
+from nextscale.model.exports.folders import content_of
+from nextscale.model.images.encoding import message_part
 
 SCRIPTS = {"geneval": "evaluation/evaluate_images.py", "dpg": "dpg_bench/compute_dpg_bench.py"}
 

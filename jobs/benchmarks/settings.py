@@ -9,10 +9,10 @@ from pydantic import BeforeValidator, Field, PrivateAttr, model_validator
 from nextscale.infra.config.section import Section, Weights
 from nextscale.infra.plugins.settings import Plugin
 from nextscale.jobs.common.vlm.settings import InClusterVllm, OpenAiEndpoint, TransformersModel
-from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.reinforce.settings import ObjectsReward, _plugin_by_default
-from nextscale.jobs.tokenize.diffusion.settings import Refinement
-from nextscale.jobs.tokenize.extract.settings import FrameLevel
+from nextscale.model.diffusion.settings import Refinement
+from nextscale.model.inference.settings import Sampling
+from nextscale.model.levels import FrameLevel
 
 Kind = Literal["scenes", "geneval", "dpg", "wise", "prism", "imgedit", "omnicontext", "gedit"]
 

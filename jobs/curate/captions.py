@@ -2,18 +2,12 @@
 
 from __future__ import annotations
 
-import re
-import unicodedata
-
-from nextscale.jobs.common.media.words import letters
+from nextscale.infra.words import letters, normalise
 from nextscale.jobs.curate.pictures.settings import Captions
 from nextscale.jobs.ingest.sources.classes import describe_class, drop_automatic_folders
 
 Verdict = tuple[str | None, str | None, str | None]
 """The result of validating a caption: (text, None, None) if it is usable, else (None, reason, detail)."""
-
-_CONTROLS = re.compile(r"[\x00-\x08\x0e-\x1b\x7f-\x84\x86-\x9f]")
-"""The control characters that are not white space. Unicode guarantees that there will be no others."""
 
 
 def judge_caption(caption: str | None, problem: str | None, settings: Captions) -> Verdict:
@@ -57,12 +51,3 @@ def apply_template(verdict: Verdict, settings: Captions) -> Verdict:
     if template is None or (verdict[0] is None and "{caption}" in template):
         return verdict
     return judge_caption(template.replace("{caption}", verdict[0] or ""), None, settings)
-
-
-def normalise(text: str) -> str:
-    """Apply Unicode NFC, remove control characters, and collapse each run of whitespace to one space."""
-    composed = unicodedata.normalize("NFC", text)
-    # Most captions need no more work. A printable text has no white space except plain spaces.
-    if composed.isprintable() and "  " not in composed:
-        return composed.strip()
-    return " ".join(_CONTROLS.sub("", composed.replace("\ufeff", "")).split())

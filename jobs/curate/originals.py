@@ -17,7 +17,6 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.outputs.catalogue import SOURCE_CHANGED
 from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.infra.outputs.splits import SPLIT
-from nextscale.jobs.common.media.images import decode_rgba
 from nextscale.jobs.common.media.padding import Box
 from nextscale.jobs.common.media.portable import encode_png_or_jpeg
 from nextscale.jobs.common.runtime.earlier import Earlier
@@ -29,6 +28,7 @@ from nextscale.jobs.ingest.sources.layouts.member_offsets import read_members
 from nextscale.jobs.ingest.sources.read import read_pictures
 from nextscale.jobs.ingest.sources.settings import Source
 from nextscale.jobs.ingest.sources.shards import Shard
+from nextscale.model.images.decoding import decode_rgba
 
 UNIT_BYTES = 256 << 20
 """The maximum total size of a work unit's records. A worker that writes a tar holds them all in memory."""

@@ -29,7 +29,6 @@ from nextscale.infra.hardware.out_of_memory import OutOfMemoryError
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import FileEntry, Output, Receipt, digest
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.common.fingerprints.places import content_of
 from nextscale.jobs.common.runtime.ahead import Load, ahead
 from nextscale.jobs.common.runtime.batch_runner import Runner, require_finite
 from nextscale.jobs.curate.pictures.embedding_cache import EmbeddingCache
@@ -37,6 +36,7 @@ from nextscale.jobs.evaluate.image_sets import SEARCHED, Sets
 from nextscale.jobs.evaluate.judges import load_judge
 from nextscale.jobs.evaluate.metrics_table import OWN, REAL, RECONSTRUCTED, SHUFFLED, TRAINING
 from nextscale.jobs.evaluate.settings import FID, TEXT_ENCODER, MetricsSettings
+from nextscale.model.exports.folders import content_of
 
 PIXELS = "pixels"
 """The name of the built-in judge that embeds an image as a thumbnail, and is always available.

@@ -18,17 +18,20 @@ from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import Output, Receipt, read_table
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.media.images import fit
-from nextscale.jobs.common.media.tensors import to_images, to_tensor
-from nextscale.jobs.common.models.load import explain_not_finite
-from nextscale.jobs.common.runtime.batch_runner import PIXELS_AT_ONCE
+from nextscale.jobs.common.media.tensors import to_tensor
 from nextscale.jobs.evaluate.metrics_table import HELD_OUT, OWN, REAL, RECONSTRUCTED, SHUFFLED, TRAINING
 from nextscale.jobs.evaluate.real_images import RealImage, Split
-from nextscale.jobs.evaluate.settings import LEAST_IMAGES, MetricsSettings, Sampling
-from nextscale.jobs.generate.batch_size import merge_units
+from nextscale.jobs.evaluate.settings import LEAST_IMAGES, MetricsSettings
 from nextscale.jobs.generate.device import job_device
-from nextscale.jobs.generate.generator import Ask, Generator, sample_seeds
-from nextscale.jobs.generate.out_of_memory import in_batches
-from nextscale.jobs.generate.output_files import images, png_bytes
+from nextscale.jobs.generate.generator import load_generator
+from nextscale.model.devices import PIXELS_AT_ONCE
+from nextscale.model.exports.loading import explain_not_finite
+from nextscale.model.images.tensors import to_images
+from nextscale.model.inference.batch_size import merge_units
+from nextscale.model.inference.generator import Ask, Generator, sample_seeds
+from nextscale.model.inference.out_of_memory import in_batches
+from nextscale.model.inference.outputs import images, png_bytes
+from nextscale.model.inference.settings import Sampling
 from nextscale.model.scales import ScaleSchedule, nearest
 
 SEARCHED = "searched"
@@ -74,7 +77,7 @@ def make_sets(spec: JobSpec[MetricsSettings], split: Split, report: Reporter) ->
     )
     load = cache(
         partial(
-            Generator.load,
+            load_generator,
             checkpoint,
             tokenizer,
             settings.level,
@@ -150,16 +153,15 @@ def _generate(
 
 @explain_not_finite()
 def _reconstruct(generator: Generator, reals: Sequence[RealImage]) -> list[Image.Image]:
-    tokenizer, schedule, runner = generator.tokenizer, generator.schedule, generator.runner
-
+    tokenizer, schedule = generator.tokenizer, generator.schedule
     device, pixels = tokenizer.code_use.device, schedule.width * schedule.height
 
     def reconstruct(batch: Sequence[RealImage]) -> list[Image.Image]:
         pixels_B3HW = to_tensor([real.load(schedule) for real in batch]).to(device)
         return to_images(tokenizer.decode(tokenizer.encode(pixels_B3HW, schedule), schedule))
 
-    if runner.uses_fast_kernels:
-        return list(runner.map_images(lambda real: reconstruct([real])[0], reals, pixels))
+    if generator.map_images:
+        return list(generator.map_images(lambda real: reconstruct([real])[0], reals, pixels))
     size = max(1, PIXELS_AT_ONCE // pixels) if device.type == "cuda" else 1
     return in_batches(
         reconstruct, reals, size, "reconstruct an image", device, smaller=generator.smaller_batches

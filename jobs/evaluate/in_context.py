@@ -32,19 +32,20 @@ from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.charts.bars import bar_chart
 from nextscale.jobs.common.charts.sheets import SampleRow, sample_grid
 from nextscale.jobs.common.formats.tar_reader import CuratedTar
-from nextscale.jobs.common.media.images import fit_to
 from nextscale.jobs.curate.catalogue import kept_rows
 from nextscale.jobs.curate.edit.in_context import Pair, parts_of
 from nextscale.jobs.curate.quotas import lot
 from nextscale.jobs.curate.show import show
 from nextscale.jobs.evaluate.settings import InContextSettings
-from nextscale.jobs.generate.batch_size import merge_units
 from nextscale.jobs.generate.device import job_device
-from nextscale.jobs.generate.generator import Generator, sample_seeds
-from nextscale.jobs.generate.output_files import images, png_bytes
+from nextscale.jobs.generate.generator import load_generator
 from nextscale.jobs.pack.stored_sides import HeldOutKeys
 from nextscale.jobs.sample_data.scenes.truth import Truth
 from nextscale.jobs.sample_data.scenes.verify import verify
+from nextscale.model.images.resizing import fit_to
+from nextscale.model.inference.batch_size import merge_units
+from nextscale.model.inference.generator import Generator, sample_seeds
+from nextscale.model.inference.outputs import images, png_bytes
 from nextscale.model.scales import ScaleSchedule, nearest
 from nextscale.model.transformer.generation.writer import Request
 
@@ -92,7 +93,7 @@ def run(spec: JobSpec[InContextSettings], report: Reporter) -> Manifest:
     folders = only_input(spec, f"training/{stage}"), only_input(spec, "tokenizer/decoder")
     load = cache(
         partial(
-            Generator.load,
+            load_generator,
             *folders,
             settings.level,
             settings.model.text_tokenizer,

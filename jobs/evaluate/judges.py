@@ -17,10 +17,10 @@ from torch import Tensor
 
 from nextscale.infra.config.inference import PLAIN_INFERENCE, Inference
 from nextscale.jobs.common.encoders.transformers_encoder import CPU_BATCH, PublishedEncoder
-from nextscale.jobs.common.models.errors import blame_setting
 from nextscale.jobs.common.runtime.batch_runner import Network, Runner
 from nextscale.jobs.evaluate.settings import FID, INCEPTION, TEXT_ENCODER, is_inception
 from nextscale.model.encoder_config import read_encoder_config
+from nextscale.model.exports.errors import blame_setting
 from nextscale.model.hub import local_file
 
 _FIX = "Use a folder or hub name of DINOv2, SigLIP, SigLIP 2 or CLIP, or `inception`"

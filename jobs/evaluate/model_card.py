@@ -15,14 +15,14 @@ from huggingface_hub import ModelCard, ModelCardData
 from nextscale import __version__
 from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.infra.system.url_secrets import remove_url_secrets
-from nextscale.jobs.common.fingerprints.shipped_models import find_shipped
 from nextscale.jobs.common.models.card_settings import Card
-from nextscale.jobs.common.models.exported import Exported, Training
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.training.checkpoints.reading import continued_runs
 from nextscale.jobs.common.training.reporting.progress import read_progress
 from nextscale.jobs.common.training.reporting.run_files import measurements
 from nextscale.jobs.evaluate.metrics_table import as_markdown
+from nextscale.model.exports.exported import Exported, Training
+from nextscale.model.exports.shipped_models import find_shipped
 from nextscale.model.hub import is_hub_name, split_name
 
 PICTURES = ("tokens/scale_1", "pictures")
@@ -63,6 +63,16 @@ This folder contains only a LoRA adapter. It needs the base model {{ base }}, na
 
 ```
 nextscale generate {{ prompt }} --model {{ folder }}
+```
+
+In Python, it needs only the package `nextscale-model{{ "[autoencoder]" if autoencoder else "" }}`:
+
+```python
+import nextscale  # This registers the model with transformers.
+from transformers import AutoModel
+
+model = AutoModel.from_pretrained({{ python_folder }}, device_map="auto")
+model.generate({{ python_prompt }}, seed=0)[0].save("image.png")
 ```
 
 | stage | steps | target images | tokens | hours | held-out loss | commit |
@@ -142,6 +152,7 @@ def model_card(
     data = ModelCardData(library_name="nextscale", pipeline_tag="text-to-image", tags=["next-scale"])
     stated, prompts = recipe.card or Card(), recipe.evaluation.prompts
     example = "a caption like those of its images" if prompts == "captions" else "a red circle"
+    has_own = isinstance(prompts, list) and bool(prompts)
     data.license = stated.license
     start = base or _start(recipe)
     if start and "/" in start and not find_shipped(start) and is_hub_name(start):
@@ -158,7 +169,9 @@ def model_card(
         base=_format_model_name(base),
         autoencoder=autoencoder,
         inputs=_INPUTS[recipe.model.input_features],
-        prompt=shlex.quote(prompts[0]) if isinstance(prompts, list) and prompts else f'"{example}"',
+        prompt=shlex.quote(prompts[0]) if has_own else f'"{example}"',
+        python_folder=repr(f"./{name}"),
+        python_prompt=repr(prompts[0] if has_own else example),
         # In an older recipe, this asset name may belong to a benchmark, whose results have other keys.
         scores=as_markdown(judged) if {"scores", "missing"} <= judged.keys() else "",
         credits=settings.credits,

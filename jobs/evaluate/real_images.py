@@ -26,13 +26,14 @@ from nextscale.infra.outputs.manifest import _read_manifests, read_manifest, rea
 from nextscale.infra.outputs.splits import SPLIT, VALIDATION
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.formats.token_readers import damage_named
-from nextscale.jobs.common.media.images import DecodeError, decode, fit_to
+from nextscale.jobs.common.media.images import DecodeError, decode
 from nextscale.jobs.curate.corrections.settings import captioned_folders
 from nextscale.jobs.curate.documents import caption_of
 from nextscale.jobs.curate.t2i.tar_offsets import PictureRef, documents_in
 from nextscale.jobs.evaluate.settings import MetricsSettings
 from nextscale.jobs.pack.records import make_salt, shuffle_keys
 from nextscale.jobs.pack.stored_sides import HeldOutKeys
+from nextscale.model.images.resizing import fit_to
 from nextscale.model.scales import ScaleSchedule
 
 _TOKENS = "tokens/t2i/"

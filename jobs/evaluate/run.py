@@ -30,20 +30,20 @@ from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output, Receip
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.charts.bars import bar_chart
 from nextscale.jobs.common.charts.sheets import SampleRow, contact_sheet, sample_grid
-from nextscale.jobs.common.fingerprints.baseline import dump_compactly
 from nextscale.jobs.common.training.checkpoints.reading import finished_steps, read_checkpoint
 from nextscale.jobs.curate.catalogue import kept_rows
 from nextscale.jobs.curate.corrections.settings import captioned_folders
 from nextscale.jobs.evaluate.settings import CAPTIONS, EvaluateSettings, Prompts
 from nextscale.jobs.generate.device import job_device
-from nextscale.jobs.generate.generator import Ask, Generator, sample_seeds
-from nextscale.jobs.generate.output_files import images as images_of
-from nextscale.jobs.generate.output_files import png_bytes
+from nextscale.jobs.generate.generator import load_generator
 from nextscale.jobs.sample_data.scenes.prompts import chance, evaluated_prompts
 from nextscale.jobs.sample_data.scenes.truth import Truth
 from nextscale.jobs.sample_data.scenes.verify import verify
-from nextscale.jobs.tokenize.diffusion.settings import Refiner
 from nextscale.jobs.train.start import overwrite
+from nextscale.model.diffusion.settings import Refiner
+from nextscale.model.inference.generator import Ask, Generator, sample_seeds
+from nextscale.model.inference.outputs import images as images_of
+from nextscale.model.inference.outputs import png_bytes
 
 SCORES_SCHEMA = pa.schema(
     [
@@ -188,7 +188,7 @@ def _sample_earlier(
 def _load(spec: JobSpec[EvaluateSettings]) -> Generator:
     (checkpoint,) = spec.inputs[f"training/{spec.asset.split('/')[1]}"]
     (tokenizer,) = spec.inputs["tokenizer/decoder"]
-    generator = Generator.load(
+    generator = load_generator(
         checkpoint,
         tokenizer,
         spec.settings.level,
@@ -247,7 +247,7 @@ def _store_and_score(
     drawn = []
     for number, (seed, image) in enumerate(zip(seeds, images, strict=True)):
         path = f"data/{folder}/{number}.png"
-        made_by = {"prompt": case.prompt, "seed": seed, "sampling": dump_compactly(sampling)}
+        made_by = {"prompt": case.prompt, "seed": seed, "sampling": sampling.describe()}
         row = {"prompt": case.prompt, "step": step, "sample": number, "seed": seed, "path": path}
         drawn.append((output.publish(path, png_bytes(image, made_by)), row | score(image, case.truth)))
     return drawn
@@ -352,7 +352,7 @@ def _show_scales(
     """Store a sheet that shows, for a few prompts, the first image as decoded after each scale."""
     generator, strips = replace(_load(spec), show_scales=True), []
     # A CPU takes seconds for each image of a published autoencoder, and every scale needs one.
-    is_slow = generator.tokenizer.config.autoencoder and generator.runner.uses_fast_kernels
+    is_slow = generator.tokenizer.config.autoencoder and generator.map_images
     shown = cases[:: math.ceil(len(cases) / (2 if is_slow else FOLLOWED_SHOWN))]
     for case, strip in _generate(generator, spec, shown, 1):
         strips.append(SampleRow(case.prompt, strip, [None] * len(strip)))

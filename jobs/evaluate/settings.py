@@ -3,46 +3,15 @@
 from __future__ import annotations
 
 import re
-from typing import Annotated, Any, Literal
+from typing import Annotated, Literal
 
-from pydantic import Field, create_model
+from pydantic import Field
 
 from nextscale.infra.config.section import Section, Weights
 from nextscale.jobs.common.models.settings import Model
-from nextscale.jobs.tokenize.diffusion.settings import Refinement
-from nextscale.jobs.tokenize.tokenizer.settings import Level
-from nextscale.model.transformer.generation.sampling_options import DEFAULTS, OPTIONS, TYPES, SamplingOptions
-
-
-def _with_sampling_keys(section: type[Section]) -> type[Section]:
-    """Add a key for each sampling option to a section, with the option's type, bounds, default and help."""
-    keys: dict[str, Any] = {}
-    for name, option in OPTIONS.items():
-        default = DEFAULTS[name]
-        field = Field(default, description=option.description, **option.bounds)
-        keys[name] = (TYPES[name] | None if default is None else TYPES[name], field)
-    return create_model(
-        section.__name__, __base__=section, __module__=__name__, __doc__=section.__doc__, **keys
-    )
-
-
-@_with_sampling_keys
-class Sampling(Section):
-    """Sampling settings for images and text."""
-
-    # Type checkers must see the keys that the code uses as attributes. Other options need no line here.
-    guidance: float = SamplingOptions.guidance
-    final_guidance: float | None = SamplingOptions.final_guidance
-    image_guidance: float | None = SamplingOptions.image_guidance
-    unguided_scales: int = SamplingOptions.unguided_scales
-    temperature: float = SamplingOptions.temperature
-    final_temperature: float | None = SamplingOptions.final_temperature
-    top_k: int = SamplingOptions.top_k
-    top_p: float = SamplingOptions.top_p
-    text_temperature: float | None = SamplingOptions.text_temperature
-    skipped_scales: int = SamplingOptions.skipped_scales
-    edit_guidance: float | None = SamplingOptions.edit_guidance
-
+from nextscale.model.diffusion.settings import Refinement
+from nextscale.model.inference.settings import Sampling
+from nextscale.model.levels import Level
 
 INCEPTION = "inception"
 """The judge name that selects the published weights of FID's Inception network."""

@@ -10,9 +10,9 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.manifest import Manifest
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.models.load import load_tokenizer
-from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.train import run as stage
 from nextscale.jobs.train.settings import Previews, TrainSettings
+from nextscale.model.exports.text_loading import load_text
 from nextscale.model.scales import nearest
 from nextscale.model.transformer.model import NextScaleTransformer
 
@@ -43,13 +43,15 @@ class _Sampler:
     def __call__(self, model: NextScaleTransformer) -> dict[str, bytes]:
         # Every worker imports this module, but a short stage never samples.
         from nextscale.jobs.common.models.small_decoder import load_small_decoder
+        from nextscale.jobs.common.runtime.batch_runner import Runner
         from nextscale.jobs.evaluate.run import build_cases
-        from nextscale.jobs.generate.device import choose_runner, tokenizer_dtype
-        from nextscale.jobs.generate.generator import Ask, Generator, sample_seeds
-        from nextscale.jobs.generate.output_files import images, png_bytes
+        from nextscale.jobs.generate.generator import choose_image_mapping
+        from nextscale.model.inference.device import tokenizer_dtype
+        from nextscale.model.inference.generator import Ask, Generator, sample_seeds
+        from nextscale.model.inference.outputs import images, png_bytes
 
         previews, weight = self.previews, model.lm_head.weight
-        runner = choose_runner(weight.device, weight.dtype, self.inference)
+        runner = Runner(str(weight.device), self.inference)
         tokenizer = load_tokenizer(self.tokenizer, weight.device, tokenizer_dtype(weight.dtype))
         if (small := load_small_decoder(previews.small_decoder, tokenizer)) is None:
             tokenizer = runner.prepare_tokenizer(tokenizer)
@@ -61,7 +63,7 @@ class _Sampler:
             schedules,
             nearest(schedules, 1, 1),
             "training",
-            runner=runner,
+            map_images=choose_image_mapping(runner),
             small_decoder=small,
         )
         cases = build_cases(previews.evaluation.prompts, previews.seed, previews.captioned)

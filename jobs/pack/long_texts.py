@@ -180,7 +180,7 @@ def _find_cut(ids: Sequence[int], low: int, high: int, decode: Decode) -> int:
 @cache
 def load_decoder(text_tokenizer: str) -> Decode:
     """Return a function that decodes token ids from the middle of a text."""
-    from nextscale.jobs.common.models.text_loading import load_text  # Most packings need no tokenizer.
+    from nextscale.model.exports.text_loading import load_text  # Most packings need no tokenizer.
 
     text = load_text(text_tokenizer)
     # SentencePiece drops the space at the start of what it decodes, so a word goes first.

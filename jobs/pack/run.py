@@ -25,7 +25,6 @@ from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.fingerprints.places import as_compared
 from nextscale.jobs.common.formats.schemas import PACKS_SCHEMA, SCHEDULES_KEY, read_provenance, with_metadata
 from nextscale.jobs.common.models.load import require_markers, tokenizer_config, transformer_config
-from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.curate.scores.settings import score_name
 from nextscale.jobs.pack.best_documents import resolve_best
 from nextscale.jobs.pack.exchange import WORK
@@ -44,6 +43,7 @@ from nextscale.jobs.pack.split import split
 from nextscale.jobs.pack.steps import Steps, receipt
 from nextscale.jobs.pack.stored_sides import IS_SIGNED
 from nextscale.jobs.pack.write import bucket_packs, write
+from nextscale.model.exports.text_loading import load_text
 from nextscale.model.transformer.sequence.cost import CostModel
 
 TOKENIZER = "tokenizer/joint"

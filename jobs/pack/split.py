@@ -165,10 +165,8 @@ def _read(files: Sequence[TokenFile], choice: Choice) -> tuple[pa.Table, Ints]:
 
 
 def _as_dialogues(table: pa.Table, text_tokenizer: str) -> pa.Table:
-    from nextscale.jobs.common.formats.sequences import (
-        as_dialogue,  # loads torch, which packing does not otherwise need
-    )
-    from nextscale.jobs.common.models.text_loading import load_text
+    from nextscale.model.exports.text_loading import load_text
+    from nextscale.model.prompts.sequences import as_dialogue
 
     text = load_text(text_tokenizer)
     rows = []

@@ -21,7 +21,6 @@ from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.document import format_id, parse_id
 from nextscale.infra.outputs.manifest import read_table
 from nextscale.infra.outputs.splits import SPLIT, VALIDATION
-from nextscale.jobs.common.formats.placeholders import IMAGE_MARK
 from nextscale.jobs.common.formats.token_readers import damage_named
 from nextscale.jobs.curate.catalogue import kept_rows
 from nextscale.jobs.curate.classes import read_classes
@@ -30,6 +29,7 @@ from nextscale.jobs.evaluate.real_images import RealImage
 from nextscale.jobs.pack.records import make_salt, shuffle_keys
 from nextscale.jobs.pack.stored_sides import HeldOutKeys
 from nextscale.jobs.reinforce.settings import CaptionChoice
+from nextscale.model.prompts.placeholders import IMAGE_MARK
 
 
 @dataclass(frozen=True, order=True)

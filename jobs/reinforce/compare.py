@@ -36,16 +36,17 @@ from nextscale.jobs.common.charts.style import PAPER
 from nextscale.jobs.common.media.tensors import computing_on
 from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.common.training.reporting.publish import REWARD
-from nextscale.jobs.generate.batch_size import merge_units
 from nextscale.jobs.generate.device import job_device
-from nextscale.jobs.generate.generator import Generator, sample_seeds
-from nextscale.jobs.generate.output_files import images, png_bytes
+from nextscale.jobs.generate.generator import load_generator
 from nextscale.jobs.reinforce.groups import order_of
 from nextscale.jobs.reinforce.policy import find_start
 from nextscale.jobs.reinforce.prompts import Prompt, read_prompts
 from nextscale.jobs.reinforce.reward_encoders import RewardEncoders, find_semantic_encoder
 from nextscale.jobs.reinforce.rewards import Judge, missing, open_judge, score
 from nextscale.jobs.reinforce.settings import COMPARED_AT_ONCE, TRAINING, CompareSettings
+from nextscale.model.inference.batch_size import merge_units
+from nextscale.model.inference.generator import Generator, sample_seeds
+from nextscale.model.inference.outputs import images, png_bytes
 from nextscale.model.transformer.generation.writer import Request
 
 SIDES = BEFORE, AFTER = "before", "after"
@@ -181,7 +182,7 @@ def _generate(
 
 def _load_model(spec: JobSpec[CompareSettings], side: str) -> Generator:
     training = spec.settings.training
-    return Generator.load(
+    return load_generator(
         find_start(training.reinforcement, spec.inputs) if side == BEFORE else only_input(spec, TRAINING),
         only_input(spec, "tokenizer/decoder"),
         training.level,
@@ -198,10 +199,10 @@ def _generate_batch(
     orders = []
     for prompt, pairs in groupby(batch, lambda pair: pair.prompt):
         # A GPU encodes and reads a prompt's input images once for all seeds. A CPU would round differently.
-        shared = order_of(generator, prompt, 0) if generator.runner.on_gpu else None
+        shared = order_of(generator, prompt, 0) if generator.on_gpu else None
         orders += [replace(shared or order_of(generator, prompt, 0), seed=pair.seed) for pair in pairs]
     requests = [Request(seed=one.seed, context=one.context, schedule=one.schedule) for one in orders]
-    if generator.runner.on_gpu:
+    if generator.on_gpu:
         return [images(parts)[0] for parts in generator.complete_each(requests, settings.sampling)]
     generated = []
     for schedule, some in groupby(requests, lambda request: request.schedule or generator.schedule):

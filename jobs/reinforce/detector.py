@@ -11,12 +11,12 @@ import torch
 from PIL import Image
 
 from nextscale.infra.errors import UserError, one_line
-from nextscale.jobs.common.models.errors import blame_setting
 from nextscale.jobs.common.runtime.batch_runner import ON_CPU, Network, Runner, require_finite
 from nextscale.jobs.curate.pictures.embedders import LOADING_ERRORS, OpenClip
 from nextscale.jobs.reinforce.settings import ObjectsReward
 from nextscale.jobs.sample_data.scenes.find import Found, Region
 from nextscale.jobs.sample_data.scenes.truth import Truth
+from nextscale.model.exports.errors import blame_setting
 from nextscale.model.hub import PIN, local_folder
 
 COLOURS = ("red", "orange", "yellow", "green", "blue", "purple", "pink", "brown", "black", "white")

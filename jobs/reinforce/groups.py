@@ -28,13 +28,13 @@ from nextscale.infra.outputs.formats import require_format
 from nextscale.infra.outputs.manifest import Output
 from nextscale.jobs.common.formats.schemas import read_format
 from nextscale.jobs.common.training.reporting.publish import REWARD
-from nextscale.jobs.generate.generator import Ask, Generator, sample_seeds
-from nextscale.jobs.generate.output_files import images
-from nextscale.jobs.generate.overflow import is_fp16
 from nextscale.jobs.reinforce.prompts import Prompt, open_picture
 from nextscale.jobs.reinforce.rewards import Score, list_training_rewards, missing
 from nextscale.jobs.reinforce.settings import Reinforcement
 from nextscale.model.grpo import region_mask
+from nextscale.model.inference.generator import Ask, Generator, sample_seeds
+from nextscale.model.inference.outputs import images
+from nextscale.model.inference.overflow import is_fp16
 from nextscale.model.scales import ScaleSchedule, nearest
 from nextscale.model.transformer.generation.writer import Request
 from nextscale.model.transformer.sequence.layout import ImagePart, Part

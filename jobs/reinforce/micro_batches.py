@@ -6,11 +6,11 @@ The loss is a sum over images, so sharing changes the gradient only by rounding.
 
 from __future__ import annotations
 
-from nextscale.jobs.common.runtime.batch_runner import count_free_bytes
 from nextscale.jobs.common.training.process_group import World
-from nextscale.jobs.generate.batch_size import PROMPT_POSITIONS, count_branches
-from nextscale.jobs.generate.generator import Generator, of_images
 from nextscale.jobs.reinforce.settings import Reinforcement
+from nextscale.model.devices import count_free_bytes
+from nextscale.model.inference.batch_size import PROMPT_POSITIONS, count_branches
+from nextscale.model.inference.generator import Generator, of_images
 
 _USED_FRACTION = 0.25
 """The fraction of the free memory that a shared micro-batch may take.

@@ -9,14 +9,17 @@ import torch
 from torch import Tensor, nn
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.models.load import load_tokenizer, load_transformer, require_match
+from nextscale.jobs.common.models.load import load_tokenizer, load_transformer
 from nextscale.jobs.common.models.small_decoder import load_small_decoder
-from nextscale.jobs.common.models.text_loading import load_text
+from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.common.training.loop import Task
-from nextscale.jobs.generate.device import choose_runner, tokenizer_dtype
-from nextscale.jobs.generate.generator import Generator
+from nextscale.jobs.generate.generator import choose_image_mapping
 from nextscale.jobs.reinforce.settings import TRAINING, Reinforcement, ReinforceSettings
 from nextscale.jobs.train.base_model import Base, find_base
+from nextscale.model.exports.loading import require_match
+from nextscale.model.exports.text_loading import load_text
+from nextscale.model.inference.device import tokenizer_dtype
+from nextscale.model.inference.generator import Generator
 from nextscale.model.scales import nearest
 from nextscale.model.transformer.model import NextScaleTransformer
 
@@ -64,11 +67,18 @@ def start_generator(
         base.require_tokenizers(task.settings.model, tokenizer.config, task.inputs["tokenizer/decoder"][0])
     require_match(where, model.config, text, tokenizer.config.codebook_size)
     schedules = task.settings.level.schedules()
-    runner = choose_runner(torch.device(device), dtype, task.inference)
+    runner = Runner(str(device), task.inference)
     tokenizer = runner.prepare_tokenizer(tokenizer)
     small = load_small_decoder(task.settings.small_decoder, tokenizer)
     return Generator(
-        model, tokenizer, text, schedules, nearest(schedules, 1, 1), where, runner=runner, small_decoder=small
+        model,
+        tokenizer,
+        text,
+        schedules,
+        nearest(schedules, 1, 1),
+        where,
+        map_images=choose_image_mapping(runner),
+        small_decoder=small,
     )
 
 

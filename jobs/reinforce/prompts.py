@@ -12,8 +12,8 @@ from PIL import Image
 from pydantic import BaseModel, Field, ValidationError
 
 from nextscale.infra.errors import UserError
+from nextscale.infra.words import normalise
 from nextscale.jobs.common.media.images import DecodeError, decode
-from nextscale.jobs.curate.captions import normalise
 from nextscale.jobs.curate.corrections.settings import captioned_folders
 from nextscale.jobs.evaluate.real_images import RealImage
 from nextscale.jobs.generate import output_files

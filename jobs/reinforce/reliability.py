@@ -15,11 +15,11 @@ from dataclasses import replace
 import numpy as np
 from PIL import Image
 
-from nextscale.jobs.generate.generator import Generator
 from nextscale.jobs.reinforce.groups import draw_groups, order_of
 from nextscale.jobs.reinforce.prompts import Prompt
 from nextscale.jobs.reinforce.rewards import Pictures, Score, list_training_rewards
 from nextscale.jobs.reinforce.settings import Reinforcement
+from nextscale.model.inference.generator import Generator
 
 RELIABLE = 0.5
 """The least mean rank correlation at which a reward is called reliable."""

@@ -17,12 +17,12 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.common.encoders.encoder import load_encoder
 from nextscale.jobs.common.encoders.encoder_kind import FIX, SEMANTIC_SETTING, published_config
 from nextscale.jobs.common.encoders.transformers_encoder import PublishedEncoder, unit_length
-from nextscale.jobs.common.models.errors import blame_setting
 from nextscale.jobs.common.runtime.batch_runner import ON_CPU, Runner
 from nextscale.jobs.common.runtime.decoding import AnyImage
 from nextscale.jobs.curate.pictures.embedders import Embedder, OpenClip
 from nextscale.jobs.curate.pictures.settings import AnyEmbedder, OpenClipEmbedder, TransformersEmbedder
 from nextscale.jobs.reinforce.settings import SEMANTIC, ClipReward, EncoderReward, ReinforceSettings
+from nextscale.model.exports.errors import blame_setting
 
 CACHED_PROMPTS = 1024
 """The number of prompts for which a reward keeps the embeddings of the text or of the real images."""

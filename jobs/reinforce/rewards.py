@@ -42,7 +42,6 @@ from nextscale.jobs.common.vlm.settings import TransformersModel, VlmSettings
 from nextscale.jobs.curate.pictures.aesthetic import LaionScorer
 from nextscale.jobs.curate.pictures.embedders import Embedder
 from nextscale.jobs.curate.understanding.read import Recogniser
-from nextscale.jobs.generate.output_files import png_bytes
 from nextscale.jobs.reinforce.colours import embed_colours
 from nextscale.jobs.reinforce.detector import Detector
 from nextscale.jobs.reinforce.judge_plugin import score_with_plugin
@@ -67,6 +66,7 @@ from nextscale.jobs.sample_data.scenes.verify import Verdict
 from nextscale.jobs.sample_data.scenes.verify import judge as check_claims
 from nextscale.jobs.sample_data.scenes.world import COLORS, KINDS
 from nextscale.model.grpo import Box
+from nextscale.model.inference.outputs import png_bytes
 
 MAX_REPLY = 1 << 20
 """The maximum size of a reward server's reply, in bytes."""

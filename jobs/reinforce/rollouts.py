@@ -23,11 +23,9 @@ from torch import Tensor
 from nextscale.infra.errors import UserError
 from nextscale.infra.outputs.document import parse_id
 from nextscale.infra.outputs.manifest import Output
-from nextscale.jobs.common.formats.placeholders import IMAGE_MARK
 from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.common.training.loop import Task
 from nextscale.jobs.common.training.process_group import World
-from nextscale.jobs.generate.generator import Ask, Generator
 from nextscale.jobs.reinforce.actors import Actors, Published, SharedBatches, publish
 from nextscale.jobs.reinforce.groups import (
     Group,
@@ -46,6 +44,8 @@ from nextscale.jobs.reinforce.reward_encoders import RewardEncoders, find_semant
 from nextscale.jobs.reinforce.rewards import Judge, Pictures, Score, open_judge, score, try_judge
 from nextscale.jobs.reinforce.settings import USED_IMAGES, PluginReward, ReinforceSettings, Reward, TextReward
 from nextscale.jobs.train.loader import PackOrder
+from nextscale.model.inference.generator import Ask, Generator
+from nextscale.model.prompts.placeholders import IMAGE_MARK
 from nextscale.model.scales import nearest
 from nextscale.model.transformer.generation.writer import Request
 from nextscale.model.transformer.sequence.layout import ImagePart

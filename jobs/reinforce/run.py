@@ -56,7 +56,6 @@ from nextscale.jobs.common.training.reporting.publish import (
 )
 from nextscale.jobs.common.training.reporting.run_files import SCALE_METRIC
 from nextscale.jobs.common.vlm.settings import SPEED_ONLY
-from nextscale.jobs.generate.generator import of_images
 from nextscale.jobs.reinforce.groups import PRECISION_KEY, Group, Order, draw_groups, order_of
 from nextscale.jobs.reinforce.micro_batches import count_merged_groups, saves_memory
 from nextscale.jobs.reinforce.policy import start_generator, start_policy, trained, with_weights
@@ -72,6 +71,7 @@ from nextscale.jobs.reinforce.settings import (
 from nextscale.jobs.train.held_out.prose import ProseWatch, is_prose_measured
 from nextscale.model.grpo import Objective, PolicyLoss, add_losses, combined_advantages, policy_loss
 from nextscale.model.hub import PIN
+from nextscale.model.inference.generator import of_images
 from nextscale.model.portable_ops import copy_to_device
 from nextscale.model.transformer.generation.scoring import lay_out_images
 from nextscale.model.transformer.loss import LossReport

@@ -13,9 +13,9 @@ from nextscale.infra.plugins.settings import Plugin
 from nextscale.jobs.common.models.settings import Model, SmallDecoderName
 from nextscale.jobs.common.vlm.settings import InClusterVllm, SourceText, TransformersModel, VlmSettings
 from nextscale.jobs.curate.pictures.settings import AnyEmbedder, LaionAesthetic, OpenClipEmbedder
-from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.ingest.sources.settings import EditTask
-from nextscale.jobs.tokenize.tokenizer.settings import Level
+from nextscale.model.inference.settings import Sampling
+from nextscale.model.levels import Level
 from nextscale.model.transformer.generation.sampling_options import SamplingOptions
 
 NAME = "rl"

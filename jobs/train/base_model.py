@@ -21,13 +21,16 @@ from torch import Tensor
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.manifest import INPUTS, Manifest, find_manifest
-from nextscale.jobs.common.models.errors import blame_setting
-from nextscale.jobs.common.models.exported import LORA_WEIGHTS
-from nextscale.jobs.common.models.load import model_folder, require_match, require_model_format
-from nextscale.jobs.common.models.resolve import Export, find_export, resolve
+from nextscale.jobs.common.models.output_folders import model_folder
+from nextscale.jobs.common.models.resolve import find_export, resolve
 from nextscale.jobs.common.models.settings import Model
-from nextscale.jobs.common.models.stored import StoredTensors
-from nextscale.jobs.common.models.text_loading import load_text
+from nextscale.model.exports.errors import blame_setting
+from nextscale.model.exports.exported import LORA_WEIGHTS
+from nextscale.model.exports.folders import require_model_format
+from nextscale.model.exports.loading import require_match
+from nextscale.model.exports.resolve import Export
+from nextscale.model.exports.stored import StoredTensors
+from nextscale.model.exports.text_loading import load_text
 from nextscale.model.hub import PIN, local_folder
 from nextscale.model.meta_init import init_on_meta
 from nextscale.model.text import TextTokenizer, same_ids

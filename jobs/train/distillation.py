@@ -27,9 +27,9 @@ from torch import Tensor
 from nextscale.infra.families import TEXT_ONLY
 from nextscale.jobs.common.models.load import load_language_model
 from nextscale.jobs.common.models.settings import Model
-from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.common.training.precision import how_to_compute
 from nextscale.jobs.train.loader import Batch
+from nextscale.model.exports.text_loading import load_text
 from nextscale.model.portable_ops import copy_to_device
 from nextscale.model.transformer.loss import count_chunk_positions
 from nextscale.model.transformer.sequence.layout import IGNORED, PackedBatch, TextPart, pack

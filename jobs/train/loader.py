@@ -17,9 +17,9 @@ import torch
 
 from nextscale.infra.outputs.document import Family
 from nextscale.jobs.common.formats.schemas import DocumentTokens
-from nextscale.jobs.common.formats.sequences import to_parts
 from nextscale.jobs.common.formats.token_readers import PackReader
 from nextscale.jobs.train.pack_shuffle import count_begun_epochs, shuffle_packs
+from nextscale.model.prompts.sequences import to_parts
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.sequence.cost import document_flops
 from nextscale.model.transformer.sequence.layout import PackedBatch, Part, pack, position_count, with_begin

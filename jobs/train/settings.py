@@ -16,7 +16,7 @@ from nextscale.jobs.common.training.checkpoints.settings import steps_in
 from nextscale.jobs.common.training.optimizers.settings import OPTIMIZERS, OptimizerName
 from nextscale.jobs.evaluate.settings import Evaluation
 from nextscale.jobs.pack.settings import Packing, Portion
-from nextscale.jobs.tokenize.tokenizer.settings import Level
+from nextscale.model.levels import Level
 
 MIN_RISE, MIN_RISE_NATS = 0.03, 0.05
 """The smallest rise of a family's held-out loss that counts, as a fraction of an earlier loss and in nats."""

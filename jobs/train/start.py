@@ -25,13 +25,11 @@ from nextscale.jobs.common.models.load import (
     REBUILD,
     load_tokenizer,
     load_transformer,
-    model_folder,
     new_transformer,
     tokenizer_config,
 )
+from nextscale.jobs.common.models.output_folders import model_folder
 from nextscale.jobs.common.models.settings import Model
-from nextscale.jobs.common.models.stored import StoredTensors
-from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.common.training.checkpoints.files import PT_MARKER, files_by_step
 from nextscale.jobs.common.training.checkpoints.merged_lora import FACTORS
 from nextscale.jobs.common.training.checkpoints.reading import WIDTH_SCALED, Saved, read_checkpoints
@@ -41,6 +39,8 @@ from nextscale.jobs.common.training.reporting.publish import publish_folder
 from nextscale.jobs.common.training.reporting.run_files import export_folder
 from nextscale.jobs.train.base_model import Base, base_of
 from nextscale.jobs.train.settings import Stage, TrainSettings
+from nextscale.model.exports.stored import StoredTensors
+from nextscale.model.exports.text_loading import load_text
 from nextscale.model.meta_init import allocate, init_on_meta
 from nextscale.model.text import without_added_markers
 from nextscale.model.transformer.config import TransformerConfig

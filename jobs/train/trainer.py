@@ -20,7 +20,6 @@ from nextscale.infra.outputs.manifest import (
     read_manifest,
 )
 from nextscale.jobs.common.formats.token_readers import PackReader
-from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.common.runtime.prefetch import load_ahead, spare_cores
 from nextscale.jobs.common.training.checkpoints.merged_lora import FACTORS
 from nextscale.jobs.common.training.checkpoints.reading import Saved, read_resumed
@@ -63,6 +62,7 @@ from nextscale.jobs.train.step_metrics import (
     average_losses,
     measure_expert_loads,
 )
+from nextscale.model.exports.text_loading import load_text
 from nextscale.model.text import list_marker_ids
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.network.kernels import is_compiler_on

@@ -53,7 +53,10 @@ def prepare_trial(workspace: Workspace, records: int) -> Workspace:
     if records < 1:
         raise UserError(f"{records} records are too few", "--limit", "Use a number such as 200")
     workspace.require_final_fit()
-    home, changes = open_home(storage.join(workspace.home, TRIAL_HOME)), dict(_shorten(workspace.recipe, records))
+    home, changes = (
+        open_home(storage.join(workspace.home, TRIAL_HOME)),
+        dict(_shorten(workspace.recipe, records)),
+    )
     recipe = apply_changes(workspace.recipe, changes, storage.join(workspace.home, "recipe.yaml"), home)
     for name in _RULED_OUT:
         if (data := storage.find_bytes(storage.join(workspace.home, name))) is not None:
@@ -82,7 +85,11 @@ def _shorten(recipe: Recipe, records: int) -> Iterator[tuple[str, Any]]:
             own["start_from"] = start[0]
         yield from ((f"stages.{name}.{key}", value) for key, value in own.items())
     for family, source in recipe.sources.given().items():
-        parts = {f".parts.{name}": one for name, one in source.parts.items()} if isinstance(source, Mix) else {"": source}
+        parts = (
+            {f".parts.{name}": one for name, one in source.parts.items()}
+            if isinstance(source, Mix)
+            else {"": source}
+        )
         for path, part in parts.items():
             key = "count" if hasattr(part, "count") else "limit"
             yield f"sources.{family}{path}.{key}", min(records, getattr(part, key) or records)

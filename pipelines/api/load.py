@@ -10,7 +10,7 @@ from nextscale.pipelines.workspace.models.resolve import find_model
 if TYPE_CHECKING:
     import torch
 
-    from nextscale.jobs.generate.model import Model
+    from nextscale.model.inference.model import Model
 
 
 def load(
@@ -43,7 +43,7 @@ def load(
     """
     if device is not None or dtype is not None:
         # Finding a model may download it, so a wrong device or dtype is reported first.
-        from nextscale.jobs.generate.device import choose_device, choose_dtype
+        from nextscale.model.inference.device import choose_device, choose_dtype
 
         device = choose_device(device)
         dtype = None if dtype is None else choose_dtype(dtype, device)
@@ -51,6 +51,6 @@ def load(
     trained = find_model(name, place, stage, None if step is None else str(step)).trained
 
     # This import loads torch. It comes last, so that a wrong name is reported without that delay.
-    from nextscale.jobs.generate.model import Model
+    from nextscale.model.inference.model import Model
 
     return Model(trained, device, dtype)

@@ -167,7 +167,9 @@ class Project:
             from nextscale.pipelines.api.limited_run import prepare_trial
 
             if experiment or adopt:
-                raise UserError("a trial never changes the home's recipe", "--limit", "Leave out the other option")
+                raise UserError(
+                    "a trial never changes the home's recipe", "--limit", "Leave out the other option"
+                )
             workspace = prepare_trial(workspace, limit)
         request = RunRequest(
             select=_join_selection(select),
@@ -471,8 +473,8 @@ class Project:
         """
         from nextscale.jobs.common.fingerprints.pins import apply_pins
         from nextscale.jobs.common.models.load import tokenizer_config, transformer_config
-        from nextscale.jobs.common.models.text_loading import load_text
         from nextscale.jobs.train.dataset import PackDataset
+        from nextscale.model.exports.text_loading import load_text
 
         workspace, name = self._workspace(), stage.removeprefix("packs/")
         folders, recipe = (

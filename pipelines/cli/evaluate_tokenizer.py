@@ -17,7 +17,7 @@ from nextscale.pipelines.cli.arguments.output_file import require_writable
 
 if TYPE_CHECKING:
     from nextscale.jobs.tokenize.tokenizer.folder import FolderQuality
-    from nextscale.jobs.tokenize.tokenizer.settings import Level
+    from nextscale.model.levels import Level
     from nextscale.model.scales import ScaleSchedule
     from nextscale.model.tokenizer import ImageTokenizer
 

@@ -13,7 +13,9 @@ import typer
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files.full_disk import explain_full_disk
-from nextscale.jobs.common.fingerprints.shipped_models import SETTINGS, is_shipped_model, shipped_models
+from nextscale.model.exports.hub_config import write_hub_config
+from nextscale.model.exports.resolve import locate_model, require_export
+from nextscale.model.exports.shipped_models import SETTINGS, is_shipped_model
 from nextscale.pipelines.cli.arguments.generate_options import Step
 from nextscale.pipelines.cli.arguments.options import HomeOption
 from nextscale.pipelines.cli.arguments.output_file import UNFINISHED, require_new_folder
@@ -32,7 +34,7 @@ def export(
     model: Annotated[
         str | None,
         typer.Option(
-            help="Model to export, trained or shipped, by its name in `nextscale models`. "
+            help="Model to export, trained or shipped, by its name in `nextscale models`, or an export. "
             "Add `@STEP` for a checkpoint."
         ),
     ] = None,
@@ -72,12 +74,13 @@ def export(
     if base and not lora:
         raise UserError("applies only with --lora", "--base", "Add --lora, or leave it out")
     require_new_folder(out)
-    if model and is_shipped_model(model):
+    if model and (is_shipped_model(model) or (Path(model).expanduser() / SETTINGS).is_file()):
         if stage or lora or step:
             option = "--stage" if stage else "--lora" if lora else "--step"
-            raise UserError("applies only to a home, not to a shipped model", option, "Leave it out")
-        with _open_staging_folder(out) as unfinished:
-            shutil.copytree(shipped_models()[model], unfinished, copy_function=shutil.copyfile)
+            raise UserError(
+                "applies only to a home, not to a shipped or exported model", option, "Leave it out"
+            )
+        _copy_export(model, out)
         print(out)
         return
     from nextscale.pipelines.workspace.models.resolve import find_stored
@@ -86,14 +89,26 @@ def export(
     print(out)
 
 
+def _copy_export(name: str, out: Path) -> None:
+    """Copy a shipped or exported model into today's layout. A LoRA is merged with its base."""
+    whole, card = require_export(name).folder, Path(locate_model(name).folder, "README.md")
+    if out.resolve().is_relative_to(Path(whole).resolve()):
+        raise UserError("lies inside the model to export", "--out", "Choose another folder")
+    with _open_staging_folder(out) as unfinished:
+        shutil.copytree(whole, unfinished, copy_function=shutil.copyfile, ignore=shutil.ignore_patterns(".*"))
+        if card.is_file():
+            shutil.copyfile(card, unfinished / card.name)
+        write_hub_config(unfinished)
+
+
 def _write(out: Path, stored: StoredModel, lora: bool, base: str | None) -> None:
     from nextscale.jobs.common.models.exporting import write_exported
     from nextscale.jobs.common.models.load import tokenizer_config
-
-    # This import loads torch, which takes seconds.
-    from nextscale.jobs.common.models.lora_export import reduce_to_lora
     from nextscale.jobs.evaluate.model_card import model_card
     from nextscale.jobs.pack.data_cards.markdown import as_markdown
+
+    # This import loads torch, which takes seconds.
+    from nextscale.model.exports.lora_export import reduce_to_lora
     from nextscale.pipelines.workspace.models.data_cards import cards_of
     from nextscale.pipelines.workspace.models.export_contents import base_of, build_card_recipe, factors_of
 

@@ -17,7 +17,7 @@ from typing import TYPE_CHECKING, Any, cast
 import nextscale
 from nextscale.infra.errors import UserError
 from nextscale.infra.notices import Notice, warn
-from nextscale.jobs.generate.options import Options, checked
+from nextscale.model.inference.options import Options, checked
 from nextscale.pipelines.cli.arguments import generate_options as flags
 from nextscale.pipelines.cli.arguments.options import HomeOption, ModelOption, StageOption
 from nextscale.pipelines.cli.arguments.output_file import (
@@ -31,7 +31,7 @@ from nextscale.pipelines.cli.arguments.output_file import (
 if TYPE_CHECKING:
     from PIL import Image
 
-    from nextscale.jobs.generate.output_files import Generation
+    from nextscale.model.inference.outputs import Generation
     from nextscale.model.transformer.generation.generate import Progress
     from nextscale.pipelines.api.views import View
 
@@ -96,7 +96,7 @@ def generate(
     - `nextscale generate --interleaved "a story about a red circle on a white background" -o story.md`
     - `nextscale generate --interleaved "<image> It rises. <image>" -i 1.png -i 2.png`: what happens next
     """
-    from nextscale.jobs.generate.inputs import read_images
+    from nextscale.model.inference.inputs import read_images
 
     mode = _mode(text, think, interleaved)
     options = Options(n=samples, seed=seed, aspect=aspect, level=level, negative_prompt=negative_prompt)
@@ -233,7 +233,7 @@ def read_prompts(
     Raises:
         UserError: a prompt is needed but there is none, or the file cannot be read.
     """
-    from nextscale.jobs.generate.inputs import normalise_prompts
+    from nextscale.model.inference.inputs import normalise_prompts
 
     given = [*prompts, *(_read_file(file) if file else ())]
     texts = [text for text in normalise_prompts(given, mode.value) if text.strip()]
@@ -272,7 +272,8 @@ def _write(generation: Generation, mode: Mode, out: Path, replaces: bool) -> Non
         replaces: whether the user has named `out`. If not, the files get default names that are still free.
     """
     from nextscale.infra.files.storage import publish_bytes
-    from nextscale.jobs.generate.output_files import markdown_files, sheet_png, texts
+    from nextscale.jobs.generate.output_files import markdown_files, sheet_png
+    from nextscale.model.inference.outputs import texts
 
     if mode in (Mode.text, Mode.think):
         for samples in generation.written:

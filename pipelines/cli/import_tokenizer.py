@@ -112,7 +112,7 @@ def import_tokenizer(
 
 def _local(file: Path) -> Path:
     """Resolve `file` to a local weights file: download a Hub file, or look inside a folder."""
-    from nextscale.jobs.common.models.errors import blame_setting
+    from nextscale.model.exports.errors import blame_setting
     from nextscale.model.hub import is_hub_name, local_file, split_name
     from nextscale.model.transformer.loading.checkpoint import WEIGHTS_FILE
 

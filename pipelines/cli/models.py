@@ -7,7 +7,7 @@ import shlex
 from typing import TYPE_CHECKING, Any
 
 from nextscale.infra.system.terminal_text import printable
-from nextscale.jobs.common.fingerprints.shipped_models import shipped_models
+from nextscale.model.exports.shipped_models import shipped_models
 from nextscale.pipelines.cli.arguments.options import HomeOption, JsonOption
 
 if TYPE_CHECKING:

@@ -5,7 +5,7 @@
 
 `load` returns a `Model` for generation, and `Project` runs the data and training pipeline. The subpackages
 are the top-level folders of the repository: `infra`, `model`, `jobs`, `assets` and `pipelines`. Each imports
-only from those before it in this list.
+only from those before it in this list. The package `nextscale-model` has only the first two.
 """
 
 import os
@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 __version__ = "0.10.0"
 
 # A wheel has the subpackages in this folder; a checkout has them two levels up.
-if not os.path.isdir(os.path.join(__path__[0], "jobs")):
+if not os.path.isdir(os.path.join(__path__[0], "model")):
     __path__.append(os.path.dirname(os.path.dirname(os.path.realpath(__path__[0]))))
 
 # OpenMP threads wait for each other a thousand times a second. By default they spin for milliseconds before
@@ -29,24 +29,28 @@ os.environ.setdefault("OPENBLAS_THREAD_TIMEOUT", "16")
 # Libraries read these variables when they load, and nextscale's modules load them only after this line.
 os.environ.update(import_module("nextscale.infra.system.telemetry").list_opt_outs())
 
+import_module("nextscale.model.auto.registration").register_on_import()
+
+_HAS_PIPELINE = os.path.isdir(os.path.join(__path__[-1], "pipelines"))
+
 # The public names are imported on first use, because importing torch and Dagster takes seconds.
 _MODULES = {
-    "Model": "jobs.generate.model",
-    "Options": "jobs.generate.options",
+    "Model": "model.inference.model",
+    "Options": "model.inference.options",
     "Pack": "jobs.train.dataset",
     "PackDataset": "jobs.train.dataset",
     "Project": "pipelines.api.project",
     "RunResult": "pipelines.api.build",
     "UserError": "infra.errors",
-    "load": "pipelines.api.load",
+    "load": "pipelines.api.load" if _HAS_PIPELINE else "model.inference.load",
 }
 __all__ = ["Model", "Options", "Pack", "PackDataset", "Project", "RunResult", "UserError", "load"]
 
 if TYPE_CHECKING:
     from nextscale.infra.errors import UserError
-    from nextscale.jobs.generate.model import Model
-    from nextscale.jobs.generate.options import Options
     from nextscale.jobs.train.dataset import Pack, PackDataset
+    from nextscale.model.inference.model import Model
+    from nextscale.model.inference.options import Options
     from nextscale.pipelines.api.build import RunResult
     from nextscale.pipelines.api.load import load
     from nextscale.pipelines.api.project import Project
@@ -55,6 +59,8 @@ else:
     def __getattr__(name: str) -> object:
         if name not in _MODULES:
             raise AttributeError(f"module 'nextscale' has no attribute {name!r}")
+        if not _HAS_PIPELINE and _MODULES[name].startswith(("jobs", "pipelines")):
+            raise AttributeError(f"nextscale.{name} needs the package nextscale, in place of nextscale-model")
         return getattr(import_module(f"nextscale.{_MODULES[name]}"), name)
 
 

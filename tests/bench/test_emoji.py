@@ -14,10 +14,10 @@ from tests.unfitted import draft
 from bench.data import emoji_data, emoji_scenes, emoji_text, emoji_things
 from bench.quality import emoji
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.fingerprints.places import find_weights
-from nextscale.jobs.common.models.exported import unknown_words
-from nextscale.jobs.common.models.resolve import exported_with
 from nextscale.jobs.evaluate.model_card import model_card
+from nextscale.model.exports.exported import unknown_words
+from nextscale.model.exports.folders import find_weights
+from nextscale.model.exports.resolve import exported_with
 from nextscale.model.text import load_text_tokenizer
 
 

@@ -206,7 +206,7 @@ def test_what_is_wrong_with_a_cluster_is_said_before_anything_runs(hosts: Hosts,
     other = shutil.copytree(root / "src/nextscale", tmp_path / "nextscale")
     for layer in ("assets", "infra", "jobs", "model", "pipelines"):
         shutil.copytree(root / layer, other / layer, ignore=weights)
-    (other / "jobs/common/media/words.py").write_text("")
+    (other / "infra/words.py").write_text("")
     for fault, words in [
         ({"disk": "100m"}, "MiB are free"),
         ({"AWS_SECRET_ACCESS_KEY": "wrong"}, "access denied"),

@@ -1,4 +1,4 @@
-"""Follow docs/guide/large-run.md: plan its real sizes, and run its commands with a tiny model on two nodes."""
+"""Follow docs/guide/large-run.md: plan its real sizes, and run it with a tiny model on two nodes."""
 
 import json
 
@@ -113,6 +113,10 @@ def test_the_commands_train_the_chosen_stages_on_two_nodes(page, forked_python):
     (scored,) = nextscale.Project(home=home / "trial").folders("t2i/scored")
     assert read_manifest(scored).counts.total == 6
     project = nextscale.Project(home=home)
-    assert read_manifest(project.folders("packs/sft")[0]).metadata["mixture"].keys() >= {"t2i", "edit", "text"}
+    assert read_manifest(project.folders("packs/sft")[0]).metadata["mixture"].keys() >= {
+        "t2i",
+        "edit",
+        "text",
+    }
     schedules = nextscale.load(reader.folder / "my-model").schedules
     assert (len(schedules), nearest(schedules, 1, 1).width) == (41, 512)

@@ -14,9 +14,9 @@ from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.formats.curated_tars import Media, iter_unit, tar_bytes
 from nextscale.jobs.common.models.load import transformer_config
 from nextscale.jobs.common.models.settings import Model, ModelSizes
-from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.sample_data.scenes.sample import make_sample
-from nextscale.jobs.tokenize.tokenizer.settings import Level
+from nextscale.model.exports.text_loading import load_text
+from nextscale.model.levels import Level
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.transformer.model import NextScaleTransformer
 

@@ -6,8 +6,8 @@ import pytest
 
 from nextscale.infra.plugins.host import Host
 from nextscale.infra.plugins.settings import Plugin
-from nextscale.jobs.common.fingerprints.places import content_of, find_weights
 from nextscale.jobs.common.models.resolve import find_export
+from nextscale.model.exports.folders import content_of, find_weights
 
 ROOT = Path(__file__).parents[2]
 

@@ -32,7 +32,7 @@ SOURCE_FILES = {
     "grpo": (*_TRANSFORMER, "model/transformer/generation/*.py", "model/grpo.py"),
     "tokenizer": ("model/tokenizer/*.py", "jobs/tokenize/tokenizer/gradient.py"),
     "semantic": ("model/semantic.py",),
-    "diffusion": ("jobs/tokenize/diffusion/decoder.py", "jobs/tokenize/diffusion/backbones.py"),
+    "diffusion": ("model/diffusion/decoder.py", "model/diffusion/backbones.py"),
 }
 """The patterns of the files that define each model and its loss, by the key in `code_revisions`."""
 

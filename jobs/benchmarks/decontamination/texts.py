@@ -12,7 +12,7 @@ from collections.abc import Iterable, Iterator
 
 import regex
 
-from nextscale.jobs.common.media.words import fold, words
+from nextscale.infra.words import fold, words
 
 Words = tuple[str, ...]
 

@@ -9,7 +9,8 @@ from collections.abc import Callable
 from PIL import Image, ImageDraw
 
 from nextscale.jobs.common.charts.style import LINES, MUTED, font
-from nextscale.jobs.common.media.images import DecodeError, blame_image, decode
+from nextscale.jobs.common.media.images import DecodeError, decode
+from nextscale.model.images.decoding import blame_image
 
 _SIDE = 128
 

@@ -14,7 +14,7 @@ from typing import TYPE_CHECKING, Any
 import numpy as np
 from PIL import Image, ImageFont
 
-from nextscale.jobs.common.media.encoding import encode_image
+from nextscale.model.images.encoding import encode_image
 
 if TYPE_CHECKING:
     from matplotlib.axes import Axes

@@ -21,11 +21,11 @@ from nextscale.jobs.common.encoders.encoder_kind import FIX, INPUTS_FILE, SEMANT
 from nextscale.jobs.common.encoders.transformers_encoder import PublishedEncoder, Tower
 from nextscale.jobs.common.media.images import fit
 from nextscale.jobs.common.media.tensors import to_tensor
-from nextscale.jobs.common.models.errors import blame_setting
 from nextscale.jobs.common.models.load import published_folder
-from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.common.runtime.batch_runner import GPU_BATCH, ON_CPU, Network, Runner
 from nextscale.jobs.common.runtime.decoding import AnyImage
+from nextscale.model.exports.errors import blame_setting
+from nextscale.model.exports.text_loading import load_text
 from nextscale.model.folder_format import read_config
 from nextscale.model.hub import local_folder
 from nextscale.model.semantic import embed_images, embed_texts, load_semantic_encoder, text_ids

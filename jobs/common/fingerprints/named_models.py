@@ -12,9 +12,9 @@ from pydantic import BaseModel
 from nextscale.infra.config.section import Weights
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.manifest import find_manifest
-from nextscale.jobs.common.fingerprints.places import find_weights
-from nextscale.jobs.common.fingerprints.shipped_models import find_shipped
 from nextscale.model import hub
+from nextscale.model.exports.folders import find_weights
+from nextscale.model.exports.shipped_models import find_shipped
 
 _HUB, _LOCAL = "hf-hub:", "local-dir:"
 _FILES = (".pt", ".pth", ".bin", ".ckpt", ".safetensors", ".onnx")

@@ -15,17 +15,12 @@ from typing import Any, cast
 from pydantic import BaseModel
 
 from nextscale.infra.config.section import SCALAR_TYPES, Weights
-from nextscale.infra.files.checksums import checksum
-from nextscale.infra.outputs.manifest import digest
 from nextscale.infra.plugins.settings import map_plugins
 from nextscale.jobs.common.fingerprints.baseline import omit_baseline
-from nextscale.jobs.common.fingerprints.shipped_models import (
-    find_shipped,
-    ignore_card_edits,
-    is_shipped_model,
-)
 from nextscale.jobs.curate.redaction.settings import Redacting
 from nextscale.jobs.ingest.sources.settings import Listed
+from nextscale.model.exports.folders import content_of
+from nextscale.model.exports.shipped_models import find_shipped
 
 BUILTIN = "builtin/"
 """The prefix of names such as `builtin/joint`, which refer to a component of the bundled model `builtin`."""
@@ -89,27 +84,6 @@ def as_compared(settings: BaseModel, exclude: dict[str, Any] | None = None) -> d
     return cast("dict[str, Any]", omit_baseline(settings, dumped))
 
 
-def find_weights(name: str) -> Path:
-    """Convert a model name from a recipe to a local path. The path may not exist.
-
-    A name such as `builtin/joint` resolves to a part of a model that comes with this package.
-    """
-    return (find_shipped(name) if "/" in name else None) or Path(name).expanduser()
-
-
 def is_own_path(name: str) -> bool:
     """Return whether a model name from a recipe is an existing local path, and not a bundled model's name."""
     return not find_shipped(name) and Path(name).expanduser().exists()
-
-
-def content_of(name: str) -> str:
-    """Return a checksum of the files at a local path, or the name itself for a hub or shipped model."""
-    place = find_weights(name)
-    if is_shipped_model(name) or not place.exists():
-        # The pinned commit that jobs receive after the name is removed: see `hub.PIN`.
-        return name.partition("@@")[0]
-    below = sorted(file.relative_to(place) for file in place.rglob("*")) if place.is_dir() else [Path()]
-    # Tools that download weights keep timestamps and locks in hidden folders next to them.
-    shown = [path for path in below if not any(part.startswith(".") for part in path.parts)]
-    files = [path for path in shown if (place / path).is_file()]
-    return digest([(path.as_posix(), ignore_card_edits(checksum(place / path))) for path in files])[:16]

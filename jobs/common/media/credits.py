@@ -10,8 +10,8 @@ from contextlib import suppress
 
 from PIL import Image
 
-from nextscale.jobs.common.media.containers import PNG_MAGIC, iter_png_chunks, take_apart
 from nextscale.jobs.common.media.tiff_tags import TEXT, Tag, read_tags
+from nextscale.model.images.containers import PNG_MAGIC, iter_png_chunks, take_apart
 
 _ARTIST, _COPYRIGHT = 315, 33432
 _TAGS = frozenset({_ARTIST, _COPYRIGHT})

@@ -9,7 +9,7 @@ from __future__ import annotations
 import re
 import zlib
 
-from nextscale.jobs.common.media.containers import PNG_MAGIC
+from nextscale.model.images.containers import PNG_MAGIC
 
 _JPEG_SCAN = 0xDA
 JPEG_CODING = frozenset((*range(0xC0, 0xC8), *range(0xC9, 0xD0), _JPEG_SCAN, 0xDB, 0xDC, 0xDD))

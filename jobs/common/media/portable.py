@@ -8,8 +8,9 @@ import sys
 from PIL import Image
 
 from nextscale.jobs.common.media.credits import read_credits
-from nextscale.jobs.common.media.images import _to_rgb, decode_rgba, picture_format
+from nextscale.jobs.common.media.images import _to_rgb, picture_format
 from nextscale.jobs.common.media.stripping import strip_metadata
+from nextscale.model.images.decoding import decode_rgba
 
 _LOSSLESS = ("png", "gif", "bmp", "tif")
 _ALWAYS_CONVERTED = ("heic", "avif")

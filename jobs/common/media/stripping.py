@@ -16,8 +16,6 @@ from typing import NamedTuple
 
 from PIL import ExifTags
 
-from nextscale.jobs.common.media.containers import PNG_MAGIC, iter_png_chunks, take_apart
-from nextscale.jobs.common.media.images import _orientation, _profile, _read_header
 from nextscale.jobs.common.media.leftovers import JPEG_CODING, has_leftovers
 from nextscale.jobs.common.media.tiff_tags import (
     HEADER_BYTES,
@@ -28,6 +26,8 @@ from nextscale.jobs.common.media.tiff_tags import (
     read_tags,
     write_tiff,
 )
+from nextscale.model.images.containers import PNG_MAGIC, iter_png_chunks, take_apart
+from nextscale.model.images.decoding import _orientation, _profile, read_header
 
 _JPEG_MARKER = re.compile(rb"\xff[^\x00\x01\xd0-\xd8\xff]")
 """The pattern for a JPEG marker that starts a segment or ends the image."""
@@ -88,7 +88,7 @@ def strip_metadata(data: bytes, suffix: str, credits_: Mapping[int, Tag]) -> byt
     """
     if (strip := _STRIPPERS.get(suffix)) is None:
         return None
-    header = _read_header(data)
+    header = read_header(data)
     if suffix == "png":  # Without this key, Pillow decodes the image to search for EXIF behind the pixels.
         header.info.setdefault("exif", b"")
     try:

@@ -1,13 +1,5 @@
-"""Find, load and export nextscale models, and define the recipe's `model` and `card` sections.
+"""Load and export the models of a home, and define the recipe's `model` and `card` sections.
 
-Read `resolve.py` first, which turns a model's name into its files, and then `load.py`, which loads them. The
-weights of the models that ship with the package are in `model/weights/`.
-
-Terms:
-
-- An *output* is the folder that a finished job wrote in a home, with a manifest that lists its files.
-- An *export* is a self-contained model folder for sharing; `exported.py` describes its layout.
-- A *part* is one network of an export, in its own subfolder, such as `transformer` or `joint`.
-- A *shipped* model is an export that comes with the package, such as `builtin`.
-- A *base* is the model that a LoRA was trained on.
+An *output* is the folder that a finished job wrote in a home, with a manifest that lists its files. This
+package extends `model/exports/`, which knows only plain folders, to such outputs.
 """

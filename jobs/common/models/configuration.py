@@ -6,8 +6,8 @@ from dataclasses import replace
 from typing import TYPE_CHECKING
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.models.errors import blame_setting
 from nextscale.jobs.common.models.settings import Model
+from nextscale.model.exports.errors import blame_setting
 from nextscale.model.transformer.config import TransformerConfig
 
 if TYPE_CHECKING:

@@ -8,13 +8,14 @@ from pathlib import Path
 
 from safetensors.torch import load_file, save
 
-from nextscale.jobs.common.fingerprints.places import content_of
-from nextscale.jobs.common.fingerprints.shipped_models import export_part
-from nextscale.jobs.common.models.errors import blame_setting
-from nextscale.jobs.common.models.exported import OWN_TEXT, SETTINGS, Exported
-from nextscale.jobs.common.models.load import model_folder
-from nextscale.jobs.common.models.resolve import text_tokenizer_of
-from nextscale.jobs.common.models.stored import to_fp16
+from nextscale.jobs.common.models.output_folders import model_folder
+from nextscale.model.exports.errors import blame_setting
+from nextscale.model.exports.exported import OWN_TEXT, SETTINGS, Exported
+from nextscale.model.exports.folders import content_of
+from nextscale.model.exports.hub_config import write_hub_config
+from nextscale.model.exports.resolve import text_tokenizer_of
+from nextscale.model.exports.shipped_models import export_part
+from nextscale.model.exports.stored import to_fp16
 from nextscale.model.text import BUILTIN, save_text_tokenizer
 from nextscale.model.tokenizer import TokenizerConfig
 
@@ -43,6 +44,7 @@ def write_exported(folder: Path, settings: Exported, card: str, parts: Mapping[s
             text = OWN_TEXT
     settings = settings.model_copy(update={"text_tokenizer": text})
     (folder / SETTINGS).write_text(settings.model_dump_json(indent=2) + "\n", encoding="utf-8")
+    write_hub_config(folder)
     (folder / "README.md").write_text(card, encoding="utf-8")
 
 

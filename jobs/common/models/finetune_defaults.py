@@ -15,7 +15,8 @@ from nextscale.infra.config.section import Section
 from nextscale.infra.errors import UserError
 from nextscale.infra.files.text import decode_text
 from nextscale.infra.outputs.formats import require_json_format
-from nextscale.jobs.common.models.resolve import Export, resolve
+from nextscale.jobs.common.models.resolve import resolve
+from nextscale.model.exports.resolve import Export
 from nextscale.model.hub import UnavailableError
 
 FILE = "finetune.json"

@@ -6,9 +6,9 @@ from contextlib import AbstractContextManager
 
 from torch import nn
 
-from nextscale.jobs.common.fingerprints.shipped_models import WEIGHTS_FOLDER
-from nextscale.jobs.common.models.errors import blame_setting
 from nextscale.jobs.common.models.settings import AUTO_DECODER, SHIPPED_DECODER
+from nextscale.model.exports.errors import blame_setting
+from nextscale.model.exports.shipped_models import WEIGHTS_FOLDER
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.tokenizer.small_decoder_files import FIX, SmallDecoderFiles
 

@@ -38,7 +38,6 @@ from nextscale.infra.families import (
 from nextscale.infra.outputs.document import Family
 from nextscale.jobs.benchmarks.decontamination.settings import Dataset
 from nextscale.jobs.benchmarks.settings import Benchmarks
-from nextscale.jobs.common.fingerprints.shipped_models import find_shipped, is_shipped_model
 from nextscale.jobs.common.models.card_settings import Card
 from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.common.recipe.code_revisions import CodeRevisions
@@ -69,9 +68,11 @@ from nextscale.jobs.plan.estimate.settings import Records
 from nextscale.jobs.reinforce.settings import NAME as RL
 from nextscale.jobs.reinforce.settings import Reinforcement
 from nextscale.jobs.tokenize.diffusion.settings import Diffusion
-from nextscale.jobs.tokenize.extract.settings import FrameLevel, Tokens
+from nextscale.jobs.tokenize.extract.settings import Tokens
 from nextscale.jobs.tokenize.tokenizer.settings import Tokenizer, TokenizerEvaluation
 from nextscale.jobs.train.settings import Stage
+from nextscale.model.exports.shipped_models import find_shipped, is_shipped_model
+from nextscale.model.levels import FrameLevel
 
 FORMAT = 3
 """The current recipe format. `pipelines/migrate/` converts a recipe in an earlier format."""

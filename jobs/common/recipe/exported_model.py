@@ -11,12 +11,12 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.files.text import decode_text
 from nextscale.jobs.common.fingerprints.pins import find_usable_pin
-from nextscale.jobs.common.fingerprints.shipped_models import SETTINGS
-from nextscale.jobs.common.models.errors import blame_setting
 from nextscale.jobs.common.models.resolve import find_export, resolve
 from nextscale.jobs.common.models.settings import Model
-from nextscale.jobs.tokenize.extract.settings import FrameLevel
+from nextscale.model.exports.errors import blame_setting
+from nextscale.model.exports.shipped_models import SETTINGS
 from nextscale.model.hub import PIN, is_hub_name
+from nextscale.model.levels import FrameLevel
 
 PRETRAINED = "model.pretrained"
 

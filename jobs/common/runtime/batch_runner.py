@@ -26,9 +26,11 @@ from nextscale.infra.hardware.gpu_sharing import SMALL_CARD_BYTES
 from nextscale.infra.hardware.out_of_memory import explain_out_of_memory, is_out_of_memory
 from nextscale.infra.job import JobSpec
 from nextscale.jobs.common.media.tensors import compute_dtype, computing_on
-from nextscale.jobs.common.runtime.cpu_networks import convert_to_bf16, convert_tokenizer
 from nextscale.jobs.common.runtime.decoding import AnyImage, prepare_ahead
 from nextscale.jobs.common.runtime.unit_progress import notify_user
+from nextscale.model.devices import PIXELS_AT_ONCE, USABLE_FRACTION, can_use_gpu, count_free_bytes
+from nextscale.model.inference.cpu_networks import convert_to_bf16
+from nextscale.model.inference.device import speed_up_tokenizer
 
 if TYPE_CHECKING:
     from nextscale.model.tokenizer import ImageTokenizer
@@ -37,13 +39,9 @@ M = TypeVar("M", bound=nn.Module)
 T = TypeVar("T")
 R = TypeVar("R")
 
-PIXELS_AT_ONCE = 2**20
-"""The maximum number of pixels in a tokenizer at once. A 1024x1024 image takes about 5 GiB in fp32."""
 
 _RESUMES = "then run again: finished work is kept"
 
-USABLE_FRACTION = 0.8
-"""The fraction of a GPU's free memory that a batch is planned to take. The rest is for fragmentation."""
 
 GPU_BATCH = 64
 """The number of images that an encoder takes at once on a small card."""
@@ -53,17 +51,6 @@ MAX_CARD_FACTOR = 4
 
 def _unchanged(value: Any) -> Any:
     return value
-
-
-def can_use_gpu() -> bool:
-    """Return whether this process may compute on a GPU. In a Ray worker, Ray must have given it the GPU."""
-    return not is_worker_without_gpu() and torch.cuda.is_available()
-
-
-def count_free_bytes(device: torch.device | str) -> int:
-    """Return the bytes that this process could still allocate on a CUDA GPU, including torch's own cache."""
-    cached = torch.cuda.memory_reserved(device) - torch.cuda.memory_allocated(device)
-    return torch.cuda.mem_get_info(device)[0] + cached
 
 
 def round_down_batch(records: int) -> int:
@@ -190,21 +177,11 @@ class Runner:
     def prepare_tokenizer(self, tokenizer: ImageTokenizer) -> ImageTokenizer:
         """Move an image tokenizer to the device, and convert it in place to the fastest form that is allowed.
 
-        A CPU uses bf16 or faster convolutions. A GPU without bf16 runs a published autoencoder in fp16 if
-        that is safe. These forms need no autocast. The tokenizer must not be trained or saved afterwards.
-
         Raises:
             UserError: memory ran out.
         """
-        from nextscale.jobs.common.runtime.fp16_networks import convert_to_fp16, is_safe_in_fp16
-
         with self.loading():
-            tokenizer.to(self.device)
-            if not self.on_gpu:
-                convert_tokenizer(tokenizer, self.in_bf16, self.uses_fast_kernels)
-            elif is_safe_in_fp16(tokenizer.config.autoencoder) and self.weight_dtype == torch.float16:
-                convert_to_fp16(tokenizer)
-        return tokenizer
+            return speed_up_tokenizer(tokenizer.to(self.device), self.weight_dtype, self.uses_fast_kernels)
 
     def autocast(self) -> torch.autocast:
         """Return the context in which a prepared network computes in the runner's precision.

@@ -17,7 +17,7 @@ from torch.utils.data import DataLoader, Dataset
 from nextscale.infra.errors import UserError
 from nextscale.infra.hardware.loader_memory import count_fitting_loaders, count_local_trainers
 from nextscale.infra.hardware.machines import count_cores
-from nextscale.jobs.common.runtime.batch_runner import can_use_gpu
+from nextscale.model.devices import can_use_gpu
 
 MOST_WORKERS = 16
 

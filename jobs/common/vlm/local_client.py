@@ -21,7 +21,7 @@ from nextscale.infra.config.inference import Inference
 from nextscale.infra.files.full_disk import raise_if_disk_full
 from nextscale.jobs.common.media.images import DecodeError
 from nextscale.jobs.common.runtime.ahead import Load, ahead
-from nextscale.jobs.common.runtime.batch_runner import Runner, can_use_gpu
+from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.common.runtime.loaded_models import keep_loaded
 from nextscale.jobs.common.vlm.answer_monitor import AnswerMonitor
 from nextscale.jobs.common.vlm.answers import Caption
@@ -34,6 +34,7 @@ from nextscale.jobs.common.vlm.question import A, Problem, Question, Reply
 from nextscale.jobs.common.vlm.request import Request, prepare
 from nextscale.jobs.common.vlm.settings import TransformersModel
 from nextscale.jobs.common.vlm.transformers_model import Model, count_weights
+from nextscale.model.devices import can_use_gpu
 
 _OPENING = "The image shows"
 """The prefill for a small model's caption.

@@ -10,7 +10,7 @@ from typing import Literal, Protocol, TypeVar
 from pydantic import BaseModel
 
 from nextscale.jobs.common.formats.tar_reader import StoredImages
-from nextscale.jobs.common.media.images import MAX_PIXELS
+from nextscale.model.images.decoding import MAX_PIXELS
 
 A = TypeVar("A", bound=BaseModel)
 

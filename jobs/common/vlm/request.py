@@ -11,8 +11,7 @@ from pydantic import BaseModel
 
 from nextscale.infra.outputs.manifest import digest
 from nextscale.jobs.common.fingerprints.places import as_compared
-from nextscale.jobs.common.media.encoding import message_part
-from nextscale.jobs.common.media.images import blame_image, decode, picture_format
+from nextscale.jobs.common.media.images import decode, picture_format
 from nextscale.jobs.common.vlm.answer_format import find_answer, instruction, is_free, without_thoughts
 from nextscale.jobs.common.vlm.invalid_answers import EMPTY, MISFIT, find_fault, is_refusal
 from nextscale.jobs.common.vlm.prompts import fill_prompt, template
@@ -21,6 +20,8 @@ from nextscale.jobs.common.vlm.prompts.short_prompts import SHORT_PROMPTS
 from nextscale.jobs.common.vlm.question import A, Problem, Question
 from nextscale.jobs.common.vlm.settings import Asked, TransformersModel
 from nextscale.model.hub import PIN
+from nextscale.model.images.decoding import blame_image
+from nextscale.model.images.encoding import message_part
 
 _LOSSLESS = ("png", "gif", "bmp", "tif")
 _QUALITY = 95

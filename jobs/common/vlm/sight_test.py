@@ -11,7 +11,6 @@ import re
 from PIL import Image
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.media.encoding import encode_image
 from nextscale.jobs.common.media.text_checks import check_text
 from nextscale.jobs.common.vlm.answer_monitor import excerpt
 from nextscale.jobs.common.vlm.answers import Caption
@@ -19,6 +18,7 @@ from nextscale.jobs.common.vlm.cache import remove_answer
 from nextscale.jobs.common.vlm.question import Question, Reply, Vlm
 from nextscale.jobs.common.vlm.request import prepare
 from nextscale.jobs.common.vlm.settings import Asked
+from nextscale.model.images.encoding import encode_image
 
 _COLOURS = {"red": (220, 0, 0), "green": (0, 160, 0), "blue": (0, 0, 230), "yellow": (255, 235, 0)}
 _COLOUR_NAME = re.compile(rf"\b(?:{'|'.join(_COLOURS)}|white|black|gr[ae]y|brown|orange|purple|pink)\b")

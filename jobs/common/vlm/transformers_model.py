@@ -24,13 +24,13 @@ from nextscale.infra.config.inference import PLAIN_INFERENCE, Inference
 from nextscale.infra.errors import UserError
 from nextscale.infra.hardware.out_of_memory import explain_out_of_memory
 from nextscale.jobs.common.media.tensors import computing_on
-from nextscale.jobs.common.models.errors import blame_setting
 from nextscale.jobs.common.runtime.batch_runner import Network, Runner, resolve_device
 from nextscale.jobs.common.vlm.answer_format import options
 from nextscale.jobs.common.vlm.answers import Caption
 from nextscale.jobs.common.vlm.decoding import Style, Vocabulary, Writer, build_generate_arguments
 from nextscale.jobs.common.vlm.request import Request
 from nextscale.jobs.common.vlm.settings import SUGGESTED_MODEL, TransformersModel
+from nextscale.model.exports.errors import blame_setting
 from nextscale.model.hub import local_folder
 from nextscale.model.pretrained import load_published, quiet
 

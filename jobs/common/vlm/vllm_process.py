@@ -18,12 +18,12 @@ from http.client import HTTPConnection, HTTPException
 from nextscale.infra.errors import UserError
 from nextscale.infra.system.processes import Child
 from nextscale.infra.system.telemetry import list_opt_outs
-from nextscale.jobs.common.models.errors import blame_setting
 from nextscale.jobs.common.runtime.loaded_models import keep_loaded
 from nextscale.jobs.common.vlm.prompts import check_prompts
 from nextscale.jobs.common.vlm.question import A, Question, Reply
 from nextscale.jobs.common.vlm.server import ServerVlm
 from nextscale.jobs.common.vlm.settings import Asked, InClusterVllm, OpenAiEndpoint
+from nextscale.model.exports.errors import blame_setting
 from nextscale.model.hub import local_folder
 
 _HOST = "127.0.0.1"

@@ -6,7 +6,7 @@ import re
 from dataclasses import replace
 
 from nextscale.infra.families import BASE_FAMILY, SPECS
-from nextscale.jobs.curate.captions import normalise
+from nextscale.infra.words import normalise
 from nextscale.jobs.curate.corrections.log import Correction
 
 _CAPTION = "{caption}"

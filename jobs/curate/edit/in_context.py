@@ -32,6 +32,7 @@ from nextscale.infra.outputs.document import (
 from nextscale.infra.outputs.manifest import Manifest, Output, Receipt
 from nextscale.infra.outputs.splits import SPLIT, split_metadata
 from nextscale.infra.reporter import Reporter
+from nextscale.infra.words import fold
 from nextscale.jobs.common.charts.sheets import SampleRow, sample_grid
 from nextscale.jobs.common.formats.curated_tars import Media, iter_unit
 from nextscale.jobs.common.formats.known_images import KnownImages
@@ -39,7 +40,6 @@ from nextscale.jobs.common.formats.tar_index import measure_member
 from nextscale.jobs.common.formats.tar_reader import CuratedTar
 from nextscale.jobs.common.formats.tar_writer import get_known_images, publish_documents
 from nextscale.jobs.common.media.images import decode
-from nextscale.jobs.common.media.words import fold
 from nextscale.jobs.common.runtime.units import Unit, run_units
 from nextscale.jobs.curate.catalogue import read_parts
 from nextscale.jobs.curate.documents import caption_of

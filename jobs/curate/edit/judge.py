@@ -18,13 +18,13 @@ from nextscale.infra.outputs.catalogue import count_rows
 from nextscale.infra.outputs.document import format_id
 from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
+from nextscale.infra.words import normalise
 from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.common.vlm.answers import EditTask, EditVerdict
 from nextscale.jobs.common.vlm.open import open_vlm
 from nextscale.jobs.common.vlm.question import A, Question, Reply, Vlm
 from nextscale.jobs.common.vlm.settings import SourceText, VlmSettings
 from nextscale.jobs.common.vlm.transcript import Transcript
-from nextscale.jobs.curate.captions import normalise
 from nextscale.jobs.curate.catalogue import (
     CHANGED_OUTCOME,
     kept_rows,

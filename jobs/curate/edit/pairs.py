@@ -17,7 +17,7 @@ import numpy as np
 import numpy.typing as npt
 from PIL import Image
 
-from nextscale.jobs.common.media.encoding import encode_image
+from nextscale.model.images.encoding import encode_image
 
 SIDE = 256
 """The longer side, in pixels, of the downscaled copies that are measured. Smaller images are not enlarged."""

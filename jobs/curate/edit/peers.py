@@ -14,7 +14,7 @@ from typing import Any
 
 import pyarrow as pa
 
-from nextscale.jobs.curate.captions import normalise
+from nextscale.infra.words import normalise
 from nextscale.jobs.curate.catalogue import set_column
 from nextscale.jobs.curate.edit.settings import TASKS
 

@@ -4,8 +4,7 @@ from __future__ import annotations
 
 import pyarrow as pa
 
-from nextscale.jobs.common.media.words import letters
-from nextscale.jobs.curate.captions import normalise
+from nextscale.infra.words import letters, normalise
 from nextscale.jobs.curate.edit.changes import COLUMNS, measure_change
 from nextscale.jobs.curate.rules import Rule
 

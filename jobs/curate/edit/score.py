@@ -19,9 +19,9 @@ from nextscale.infra.outputs.catalogue import MEASURED_FIELDS, count_rows
 from nextscale.infra.outputs.document import sample_id
 from nextscale.infra.outputs.manifest import Manifest
 from nextscale.infra.reporter import Reporter
+from nextscale.infra.words import normalise
 from nextscale.jobs.common.media.images import DecodeError, decode, picture_format
 from nextscale.jobs.common.media.previews import refuse_preview
-from nextscale.jobs.curate.captions import normalise
 from nextscale.jobs.curate.catalogue import kept_rows, quantiles
 from nextscale.jobs.curate.edit.comparison import Comparison, compare_images
 from nextscale.jobs.curate.edit.measured import MEASURED, judged_by

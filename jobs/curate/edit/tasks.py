@@ -20,7 +20,7 @@ from __future__ import annotations
 import re
 from functools import lru_cache
 
-from nextscale.jobs.curate.captions import normalise
+from nextscale.infra.words import normalise
 from nextscale.jobs.curate.scores.language import is_in_other_language
 from nextscale.jobs.ingest.sources.settings import EditTask
 

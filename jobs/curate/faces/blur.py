@@ -11,12 +11,13 @@ from PIL import Image, ImageDraw, ImageFilter
 from nextscale.infra.families import SPECS
 from nextscale.infra.outputs.document import Document, ImageSegment
 from nextscale.jobs.common.formats.curated_tars import Media
-from nextscale.jobs.common.media.images import decode, decode_rgba
+from nextscale.jobs.common.media.images import decode
 from nextscale.jobs.common.media.portable import encode_png_or_jpeg
 from nextscale.jobs.common.runtime.earlier import Earlier
 from nextscale.jobs.common.runtime.loaded_models import keep_loaded
 from nextscale.jobs.curate.faces.detect import Box, Detector, detector
 from nextscale.jobs.curate.faces.settings import FaceBlur
+from nextscale.model.images.decoding import decode_rgba
 
 FACES = "blurred_faces"
 """The name of the document metadata key and the catalogue column that hold the number of blurred faces."""

@@ -21,8 +21,6 @@ from nextscale.infra.outputs.manifest import digest
 from nextscale.jobs.common.encoders.encoder import DualEncoder, load_encoder
 from nextscale.jobs.common.encoders.encoder_kind import FIX, SEMANTIC_SETTING, published_config
 from nextscale.jobs.common.encoders.transformers_encoder import PublishedEncoder, Tower, unit_length
-from nextscale.jobs.common.fingerprints.shipped_models import find_shipped
-from nextscale.jobs.common.models.errors import blame_setting
 from nextscale.jobs.common.models.load import model_hash
 from nextscale.jobs.common.runtime.batch_runner import GPU_BATCH, ON_CPU, Network, Runner
 from nextscale.jobs.common.runtime.decoding import AnyImage
@@ -33,6 +31,8 @@ from nextscale.jobs.curate.pictures.settings import (
     TransformersEmbedder,
 )
 from nextscale.jobs.curate.pictures.thresholds import OTHER, OWN
+from nextscale.model.exports.errors import blame_setting
+from nextscale.model.exports.shipped_models import find_shipped
 from nextscale.model.hub import PIN, UnavailableError, commit_of, is_hub_name, open_clip_name, split_name
 
 LOADING_ERRORS = (

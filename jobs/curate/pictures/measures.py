@@ -21,7 +21,6 @@ from PIL import Image
 
 from nextscale.infra.outputs.catalogue import MEASURED_FIELDS
 from nextscale.infra.outputs.document import sample_id
-from nextscale.jobs.common.media.encoding import encode_image
 from nextscale.jobs.common.media.images import DecodeError, decode, decode_reduced, picture_format
 from nextscale.jobs.common.media.padding import (
     Box,
@@ -43,6 +42,7 @@ from nextscale.jobs.curate.stages import SUFFIX, Measures
 from nextscale.jobs.ingest.sources import Record
 from nextscale.jobs.ingest.sources.large_files import split_large_files
 from nextscale.jobs.ingest.sources.read import read_pictures
+from nextscale.model.images.encoding import encode_image
 
 Pixels = npt.NDArray[np.uint8]
 

@@ -15,7 +15,7 @@ import regex
 from py3langid.langid import MODEL_FILE, LanguageIdentifier
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.media.words import letters
+from nextscale.infra.words import letters
 from nextscale.jobs.curate.scores.language_evidence import (
     count_foreign_function_words,
     has_foreign_script,

@@ -9,7 +9,7 @@ from collections.abc import Collection
 
 import regex
 
-from nextscale.jobs.common.media.words import letters
+from nextscale.infra.words import letters
 
 _FUNCTION_WORDS = {
     "en": "the an and with without of at on from near over under by for is are its his her their this two",

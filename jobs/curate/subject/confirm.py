@@ -23,6 +23,7 @@ from nextscale.infra.outputs.catalogue import count_rows
 from nextscale.infra.outputs.document import format_id
 from nextscale.infra.outputs.manifest import Manifest, Output, read_manifest
 from nextscale.infra.reporter import Reporter
+from nextscale.infra.words import normalise
 from nextscale.jobs.common.formats.tar_index import Member
 from nextscale.jobs.common.formats.tar_reader import StoredImages, StoredMedia, read_stored
 from nextscale.jobs.common.formats.tar_writer import get_known_images, publish_documents
@@ -31,7 +32,7 @@ from nextscale.jobs.common.vlm.answers import SubjectVerdict
 from nextscale.jobs.common.vlm.question import Question, Reply
 from nextscale.jobs.common.vlm.settings import SourceText
 from nextscale.jobs.common.vlm.transcript import Transcript
-from nextscale.jobs.curate.captions import judge_caption, normalise
+from nextscale.jobs.curate.captions import judge_caption
 from nextscale.jobs.curate.catalogue import (
     CATALOGUE,
     CHANGED_OUTCOME,

@@ -8,8 +8,8 @@ from typing import Any, Final, Literal
 
 from nextscale.infra.outputs.document import Document, format_id
 from nextscale.infra.outputs.splits import SPLIT, split_metadata
+from nextscale.infra.words import normalise
 from nextscale.jobs.common.formats.curated_tars import Media
-from nextscale.jobs.curate.captions import normalise
 from nextscale.jobs.curate.documents import drawing_document
 
 Row = dict[str, Any]

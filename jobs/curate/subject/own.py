@@ -21,8 +21,8 @@ from typing import get_args
 
 from PIL import Image
 
+from nextscale.infra.words import fold, whole_words
 from nextscale.jobs.common.media.images import decode
-from nextscale.jobs.common.media.words import fold, whole_words
 from nextscale.jobs.common.vlm.answers import SubjectVerdict
 from nextscale.jobs.curate.oracle import oracle
 from nextscale.jobs.curate.subject.folder_names import UNNAMED

@@ -8,8 +8,9 @@ from typing import TYPE_CHECKING, Any
 import pyarrow as pa
 
 from nextscale.infra.outputs.document import Document, ImageSegment, TextSegment
+from nextscale.infra.words import normalise
 from nextscale.jobs.curate.behaviour import EXPORTED_IMAGE, Behaviour, Documents, Row
-from nextscale.jobs.curate.captions import apply_template, fallback_caption, normalise
+from nextscale.jobs.curate.captions import apply_template, fallback_caption
 from nextscale.jobs.curate.pictures.settings import Captions
 from nextscale.jobs.ingest.sources.settings import Source
 

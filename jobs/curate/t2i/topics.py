@@ -19,7 +19,7 @@ import pyarrow as pa
 from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.outputs.manifest import Manifest
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.common.media.words import fold, whole_words
+from nextscale.infra.words import fold, whole_words
 from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue, set_column
 from nextscale.jobs.curate.classes import read_classes
 from nextscale.jobs.curate.pictures.settings import Topics

@@ -18,12 +18,12 @@ from torch.nn import functional
 
 from nextscale.infra.job import JobSpec, only_input
 from nextscale.jobs.common.media.tensors import computing_on
-from nextscale.jobs.common.models.errors import blame_setting
 from nextscale.jobs.common.runtime.batch_runner import Runner, require_finite
 from nextscale.jobs.curate.pictures.embedders import Embedder, open_embedder
 from nextscale.jobs.curate.pictures.embeddings import read_embeddings
 from nextscale.jobs.curate.pictures.settings import Topics
 from nextscale.jobs.curate.t2i.settings import TopicSettings
+from nextscale.model.exports.errors import blame_setting
 
 
 @dataclass(frozen=True)

@@ -12,8 +12,8 @@ from collections.abc import Sequence
 import numpy as np
 import numpy.typing as npt
 
+from nextscale.infra.words import fold
 from nextscale.jobs.common.media.text_checks.sentences import SENTENCE_END
-from nextscale.jobs.common.media.words import fold
 from nextscale.jobs.curate.text.minhash import compute_minhashes
 from nextscale.jobs.ingest.sources import Turn
 

@@ -18,7 +18,7 @@ import numpy.typing as npt
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from nextscale.jobs.common.media.words import fold_each, stands_alone, words
+from nextscale.infra.words import fold_each, stands_alone, words
 from nextscale.jobs.curate.scores.language import is_in_other_language
 from nextscale.jobs.curate.text.minhash import compute_minhashes
 

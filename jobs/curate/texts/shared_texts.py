@@ -7,7 +7,7 @@ from collections.abc import Mapping
 
 import pyarrow as pa
 
-from nextscale.jobs.common.media.words import fold, words
+from nextscale.infra.words import fold, words
 from nextscale.jobs.curate.catalogue import set_column
 from nextscale.jobs.curate.texts.findings import DOUBT, EXCERPT, EXCERPT_LENGTH
 

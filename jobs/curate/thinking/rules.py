@@ -6,7 +6,7 @@ from collections.abc import Callable
 
 import pyarrow as pa
 
-from nextscale.jobs.common.media.words import fold, letters, words
+from nextscale.infra.words import fold, letters, words
 from nextscale.jobs.curate.pictures import rules as pictures
 from nextscale.jobs.curate.rules import Rule
 

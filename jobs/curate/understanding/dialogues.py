@@ -17,7 +17,6 @@ from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.outputs.splits import split_metadata
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.formats.curated_tars import Media
-from nextscale.jobs.common.formats.placeholders import join_parts, split_at_placeholders
 from nextscale.jobs.curate.catalogue import (
     kept_rows,
     list_changed,
@@ -41,6 +40,7 @@ from nextscale.jobs.curate.writing import write
 from nextscale.jobs.ingest.sources import IMAGE_MARK, DialogueRecord
 from nextscale.jobs.ingest.sources.read import read_dialogues
 from nextscale.jobs.ingest.sources.settings import Source
+from nextscale.model.prompts.placeholders import join_parts, split_at_placeholders
 
 
 def run(spec: JobSpec[DialoguesSettings], report: Reporter) -> Manifest:

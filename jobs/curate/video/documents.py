@@ -17,10 +17,9 @@ from PIL import Image
 
 from nextscale.infra.outputs.document import Document, Segment, TextSegment, format_id
 from nextscale.infra.outputs.splits import SPLIT, split_metadata
+from nextscale.infra.words import fold, words
 from nextscale.jobs.common.formats.curated_tars import Media
-from nextscale.jobs.common.media.encoding import encode_image
 from nextscale.jobs.common.media.videos import Frame
-from nextscale.jobs.common.media.words import fold, words
 from nextscale.jobs.common.vlm.answers import Caption, Transition
 from nextscale.jobs.common.vlm.question import Question
 from nextscale.jobs.curate.captions import judge_caption
@@ -28,6 +27,7 @@ from nextscale.jobs.curate.documents import picture_segment
 from nextscale.jobs.curate.oracle import oracle
 from nextscale.jobs.curate.pictures.settings import Captions
 from nextscale.jobs.curate.video.score import FAMILY
+from nextscale.model.images.encoding import encode_image
 
 _QUALITY = 95
 _MIN_WORDS = 3

@@ -21,7 +21,7 @@ from nextscale.infra.outputs.document import format_id
 from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.outputs.splits import TEST, TEST_COPY
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.common.media.words import fold, whole_words
+from nextscale.infra.words import fold, whole_words
 from nextscale.jobs.curate.catalogue import exact_duplicates, in_order, read_catalogue, reject, set_column
 from nextscale.jobs.curate.pictures.decisions import by_worth
 from nextscale.jobs.curate.pictures.duplicates import near_duplicates

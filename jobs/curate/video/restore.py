@@ -6,9 +6,9 @@ import sys
 from collections.abc import Iterator
 
 from nextscale.infra.outputs.document import Document
+from nextscale.infra.words import normalise
 from nextscale.jobs.common.formats.curated_tars import Media
 from nextscale.jobs.curate.behaviour import ANY_SIZE
-from nextscale.jobs.curate.captions import normalise
 from nextscale.jobs.curate.forgotten import ForgottenImages, read_signatures
 from nextscale.jobs.curate.originals import ShardRows
 from nextscale.jobs.curate.pictures.measures import score_row

@@ -24,7 +24,6 @@ from nextscale.infra.job import JobSpec, only_input
 from nextscale.infra.outputs.catalogue import SOURCE_CHANGED, Counts
 from nextscale.infra.outputs.manifest import Manifest, Output, Receipt, digest
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.common.media.encoding import encode_image
 from nextscale.jobs.common.media.videos import Frame
 from nextscale.jobs.common.runtime.earlier import ROW_RANGES, Earlier, Row, earlier_row_ranges, key_of
 from nextscale.jobs.common.runtime.loaded_models import keep_loaded
@@ -53,6 +52,7 @@ from nextscale.jobs.curate.video.settings import RaftFlow, TrackSettings
 from nextscale.jobs.curate.video.show import flow_colours, show_flows
 from nextscale.jobs.ingest.sources import VideoRecord
 from nextscale.jobs.ingest.sources.shards import read_shards
+from nextscale.model.images.encoding import encode_image
 
 INTERVALS = pa.list_(
     pa.struct([(f.name, pa.string() if f.name == "camera_kind" else pa.float64()) for f in fields(Interval)])

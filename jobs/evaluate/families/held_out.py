@@ -19,9 +19,9 @@ from nextscale.infra.outputs.manifest import digest, read_manifest, read_table
 from nextscale.infra.outputs.piece_ids import get_curated_id
 from nextscale.jobs.common.formats.curated_tars import Media, captioned_units
 from nextscale.jobs.common.formats.schemas import SegmentTokens, from_row
-from nextscale.jobs.common.formats.sequences import to_parts
 from nextscale.jobs.common.formats.tar_reader import CuratedTar
 from nextscale.jobs.common.formats.token_readers import Reader
+from nextscale.model.prompts.sequences import to_parts
 from nextscale.model.transformer.sequence.layout import ImagePart, Part
 
 _MAX_TRAINING_PACKS = 256

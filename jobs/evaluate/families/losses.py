@@ -12,9 +12,9 @@ from torch import Tensor
 
 from nextscale.jobs.common.training.precision import how_to_compute
 from nextscale.jobs.evaluate.families.held_out import Example
-from nextscale.jobs.generate.batch_size import merge_units
-from nextscale.jobs.generate.out_of_memory import in_batches
-from nextscale.jobs.generate.overflow import is_fp16
+from nextscale.model.inference.batch_size import merge_units
+from nextscale.model.inference.out_of_memory import in_batches
+from nextscale.model.inference.overflow import is_fp16
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.sequence.layout import ImagePart, Part, pack, position_count, with_begin
 

@@ -13,12 +13,13 @@ from PIL import Image
 
 from nextscale.infra.outputs.document import Document, ImageSegment, TextSegment
 from nextscale.jobs.common.formats.curated_tars import Media
-from nextscale.jobs.common.media.images import decode, fit_to
+from nextscale.jobs.common.media.images import decode
 from nextscale.jobs.evaluate.families.held_out import Example, find_target
 from nextscale.jobs.evaluate.judges import EncoderJudge, InceptionJudge
-from nextscale.jobs.evaluate.settings import Sampling
-from nextscale.jobs.generate.generator import Generator
-from nextscale.jobs.generate.output_files import images
+from nextscale.model.images.resizing import fit_to
+from nextscale.model.inference.generator import Generator
+from nextscale.model.inference.outputs import images
+from nextscale.model.inference.settings import Sampling
 from nextscale.model.scales import nearest
 from nextscale.model.transformer.generation.writer import Request
 from nextscale.model.transformer.sequence.layout import ImagePart, TextPart

@@ -36,10 +36,11 @@ from nextscale.jobs.evaluate.families.settings import FamilyEvaluationSettings
 from nextscale.jobs.evaluate.families.sheets import draw_sheet
 from nextscale.jobs.evaluate.initial_model import load_initial_model
 from nextscale.jobs.evaluate.judges import EncoderJudge, InceptionJudge, load_judge
-from nextscale.jobs.generate.batch_size import merge_units
 from nextscale.jobs.generate.device import job_device
-from nextscale.jobs.generate.generator import Generator, sample_seeds
-from nextscale.jobs.generate.output_files import png_bytes
+from nextscale.jobs.generate.generator import load_generator
+from nextscale.model.inference.batch_size import merge_units
+from nextscale.model.inference.generator import Generator, sample_seeds
+from nextscale.model.inference.outputs import png_bytes
 from nextscale.model.transformer.model import NextScaleTransformer
 
 EXAMPLES, LOSSES = "data/examples.parquet", "data/losses.parquet"
@@ -116,7 +117,7 @@ class _Evaluator:
         spec, settings = self._spec, self._spec.settings
         folders = only_input(spec, f"training/{self._stage}"), only_input(spec, "tokenizer/decoder")
         text = settings.first.model.text_tokenizer
-        return Generator.load(
+        return load_generator(
             *folders, settings.level, text, device=job_device(spec), inference=spec.inference
         )
 

@@ -7,9 +7,9 @@ from typing import Annotated
 from pydantic import Field
 
 from nextscale.infra.config.section import Section, Weights
-from nextscale.jobs.evaluate.settings import Sampling
-from nextscale.jobs.tokenize.tokenizer.settings import Level
 from nextscale.jobs.train.settings import TrainSettings
+from nextscale.model.inference.settings import Sampling
+from nextscale.model.levels import Level
 
 
 class FamilyEvaluation(Section):

@@ -18,7 +18,6 @@ from nextscale.infra.outputs.document import Document, format_id
 from nextscale.infra.outputs.manifest import Manifest, Output, read_manifest
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.formats.curated_tars import Media
-from nextscale.jobs.common.media.images import fit_to
 from nextscale.jobs.common.media.tensors import computing_on
 from nextscale.jobs.curate.edit.in_context import parts_of
 from nextscale.jobs.curate.show import show
@@ -31,12 +30,14 @@ from nextscale.jobs.evaluate.families.held_out import (
 from nextscale.jobs.evaluate.overview.settings import OVERVIEW, OverviewSettings
 from nextscale.jobs.evaluate.overview.sheet import Column, draw_overview
 from nextscale.jobs.evaluate.overview.verdicts import judge_result
-from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.evaluate.tasks.settings import TASKS
 from nextscale.jobs.generate.device import job_device
-from nextscale.jobs.generate.generator import Generator, sample_seeds
-from nextscale.jobs.generate.output_files import Mode, SystemPrompt, Written
+from nextscale.jobs.generate.generator import load_generator
 from nextscale.jobs.sample_data.scenes.checks import split_at_count
+from nextscale.model.images.resizing import fit_to
+from nextscale.model.inference.generator import Generator, sample_seeds
+from nextscale.model.inference.outputs import Mode, SystemPrompt, Written
+from nextscale.model.inference.settings import Sampling
 from nextscale.model.scales import nearest
 
 _PROMPT_WORDS = 8
@@ -53,7 +54,7 @@ def run(spec: JobSpec[OverviewSettings], report: Reporter) -> Manifest:
     """
     settings, stage = spec.settings, spec.asset.split("/")[1]
     folders = only_input(spec, f"training/{stage}"), only_input(spec, "tokenizer/decoder")
-    generator = Generator.load(
+    generator = load_generator(
         *folders, settings.level, settings.text_tokenizer, device=job_device(spec), inference=spec.inference
     )
     held_out = {key: read_held_out(only_input(spec, key), 1) for key in set(settings.packs.values())}

@@ -6,8 +6,8 @@ from typing import Annotated
 
 from nextscale.infra.config.section import Section, Weights
 from nextscale.infra.families import Family
-from nextscale.jobs.evaluate.settings import Sampling
-from nextscale.jobs.tokenize.tokenizer.settings import Level
+from nextscale.model.inference.settings import Sampling
+from nextscale.model.levels import Level
 
 OVERVIEW = "overview"
 """The last part of the asset's key, and the name of its image."""

@@ -24,7 +24,7 @@ from nextscale.jobs.common.charts.style import (
     encode_picture,
     font,
 )
-from nextscale.jobs.generate.output_files import Written
+from nextscale.model.inference.outputs import Written
 
 _ROWS = (("curated record:", "prompt"), ("curated record:", "target"), ("trained model:", "result"))
 _NOTE = (

@@ -8,7 +8,6 @@ from __future__ import annotations
 import re
 
 from nextscale.infra.outputs.document import Document
-from nextscale.jobs.generate.output_files import Written
 from nextscale.jobs.sample_data.scenes import checks
 from nextscale.jobs.sample_data.scenes.claims import parse_claims
 from nextscale.jobs.sample_data.scenes.edit_checks import check_edit
@@ -16,6 +15,7 @@ from nextscale.jobs.sample_data.scenes.find import find_shapes
 from nextscale.jobs.sample_data.scenes.text_checks import check_continuation
 from nextscale.jobs.sample_data.scenes.truth import Clause, Truth
 from nextscale.jobs.sample_data.scenes.world import place_name
+from nextscale.model.inference.outputs import Written
 
 _SCENE_NAME = re.compile(r"\bscene(s|_[a-z]+):-?\d+")
 """The part of a record's name that marks a synthetic source. The checks mean nothing for photographs."""

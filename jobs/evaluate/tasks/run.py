@@ -27,11 +27,12 @@ from nextscale.jobs.evaluate.tasks.settings import TASKS, TaskEvaluationSettings
 from nextscale.jobs.evaluate.tasks.sheet import SHOWN_TESTS, ShownTest, draw_row, stack_rows
 from nextscale.jobs.evaluate.tasks.solve import solve_examples
 from nextscale.jobs.generate.device import job_device
-from nextscale.jobs.generate.generator import Generator
+from nextscale.jobs.generate.generator import load_generator
 from nextscale.jobs.sample_data.scenes import one_shape_tasks
 from nextscale.jobs.sample_data.scenes.checks import join_texts
 from nextscale.jobs.sample_data.scenes.draw import png_bytes
 from nextscale.jobs.sample_data.scenes.tasks import TEST_SEED, Example, Task, list_tasks
+from nextscale.model.inference.generator import Generator
 
 VERDICTS = "data/verdicts.parquet"
 
@@ -79,7 +80,7 @@ def _load_generators(spec: JobSpec[TaskEvaluationSettings]) -> Mapping[str, Gene
     settings, stage = spec.settings, spec.asset.split("/")[1]
     folders = only_input(spec, f"training/{stage}"), only_input(spec, "tokenizer/decoder")
     text = settings.first.model.text_tokenizer
-    trained = Generator.load(
+    trained = load_generator(
         *folders, settings.level, text, device=job_device(spec), inference=spec.inference
     )
     packs = only_input(spec, f"packs/{settings.first.stage_name}")

@@ -5,10 +5,10 @@ from __future__ import annotations
 from pydantic import Field
 
 from nextscale.infra.config.section import Section
-from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.ingest.sources.settings import EditTask
-from nextscale.jobs.tokenize.tokenizer.settings import Level
 from nextscale.jobs.train.settings import TrainSettings
+from nextscale.model.inference.settings import Sampling
+from nextscale.model.levels import Level
 
 TASKS = "tasks"
 """The last part of the asset's key, and the key of the scores in its manifest."""

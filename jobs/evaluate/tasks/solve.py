@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.evaluate.tasks.settings import SOLVED_AT_ONCE
-from nextscale.jobs.generate.generator import Generator
-from nextscale.jobs.generate.output_files import Written
 from nextscale.jobs.sample_data.scenes.tasks import Example
+from nextscale.model.inference.generator import Generator
+from nextscale.model.inference.outputs import Written
+from nextscale.model.inference.settings import Sampling
 
 _STORY_IMAGES = 2
 

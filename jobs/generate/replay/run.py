@@ -21,22 +21,23 @@ from nextscale.infra.outputs.catalogue import BASE_FIELDS, CATALOGUE, Counts
 from nextscale.infra.outputs.document import Document, sample_id
 from nextscale.infra.outputs.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
+from nextscale.infra.words import normalise
 from nextscale.jobs.common.charts.sheets import contact_sheet
 from nextscale.jobs.common.formats.curated_tars import Media, first_picture, iter_unit
 from nextscale.jobs.common.formats.tar_writer import publish_documents
-from nextscale.jobs.common.models.resolve import require_export
 from nextscale.jobs.common.runtime.unit_progress import track
 from nextscale.jobs.common.runtime.units import Unit, run_units
-from nextscale.jobs.curate.captions import normalise
 from nextscale.jobs.curate.documents import caption_of, drawing_document
 from nextscale.jobs.generate.device import job_device
-from nextscale.jobs.generate.generator import Ask, Generator, sample_seeds
-from nextscale.jobs.generate.output_files import images
+from nextscale.jobs.generate.generator import load_generator
 from nextscale.jobs.generate.prompt_files import read_prompt_file
 from nextscale.jobs.generate.replay.settings import SOURCE, ReplaySettings
 from nextscale.jobs.reinforce.settings import OwnPrompts
 from nextscale.jobs.sample_data.scenes.draw import png_bytes
 from nextscale.jobs.sample_data.scenes.prompts import HELD_OUT, TAGS, random_prompts
+from nextscale.model.exports.resolve import require_export
+from nextscale.model.inference.generator import Ask, sample_seeds
+from nextscale.model.inference.outputs import images
 
 _IMAGES_PER_UNIT = 128
 _TOKENS_AT_ONCE = 8192
@@ -104,7 +105,7 @@ class _Sampler:
         torch.set_num_threads(1)  # rounding depends on the number of threads
         found = require_export(spec.settings.model).trained
         models = found.transformer, found.tokenizer
-        self._generator = Generator.load(
+        self._generator = load_generator(
             *models,
             found.levels[found.level],
             found.text_tokenizer,

@@ -28,16 +28,17 @@ from nextscale.infra.outputs.manifest import Manifest, Output, Receipt, read_tab
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.charts.sheets import text_sheet
 from nextscale.jobs.common.encoders.memory import worker_bytes
-from nextscale.jobs.common.formats.sequences import lay_out_prompt
 from nextscale.jobs.common.formats.tar_writer import publish_documents
 from nextscale.jobs.common.models.load import load_language_model
-from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.common.runtime.units import Unit, run_units
-from nextscale.jobs.generate.device import choose_device, choose_dtype, job_device
-from nextscale.jobs.generate.generator import sample_seeds
-from nextscale.jobs.generate.out_of_memory import generate_within_memory
-from nextscale.jobs.generate.overflow import retry_in_fp32
+from nextscale.jobs.generate.device import job_device
 from nextscale.jobs.generate.replay.settings import DIALOGUES, PROSE, TEXTS_PER_UNIT, ReplayTextSettings
+from nextscale.model.exports.text_loading import load_text
+from nextscale.model.inference.device import choose_device, choose_dtype
+from nextscale.model.inference.generator import sample_seeds
+from nextscale.model.inference.out_of_memory import generate_within_memory
+from nextscale.model.inference.overflow import retry_in_fp32
+from nextscale.model.prompts.sequences import lay_out_prompt
 from nextscale.model.text import TextTokenizer
 from nextscale.model.transformer.generation.sampling import SamplingOptions, TextSampling
 from nextscale.model.transformer.generation.writer import Request

@@ -20,8 +20,6 @@ from starlette.exceptions import HTTPException
 from starlette.types import Receive, Scope, Send
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.media.encoding import encode_image
-from nextscale.jobs.generate.output_files import png_bytes, with_pictures
 from nextscale.jobs.generate.serve.bodies import Body, Chat, Drawing, Editing
 from nextscale.jobs.generate.serve.foreign_parameters import OPENAI_MODEL
 from nextscale.jobs.generate.serve.image_store import ROUTE, SECONDS, MemoryStore, Store
@@ -36,6 +34,8 @@ from nextscale.jobs.generate.serve.order import (
     _NoMemoryError,
 )
 from nextscale.jobs.generate.serve.resize import resize_to
+from nextscale.model.images.encoding import encode_image
+from nextscale.model.inference.outputs import png_bytes, with_pictures
 
 Json = dict[str, Any]
 

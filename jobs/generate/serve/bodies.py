@@ -19,11 +19,7 @@ from pydantic import AfterValidator, BaseModel, ConfigDict, Field, create_model,
 from pydantic_core import PydanticCustomError
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.formats.placeholders import IMAGE_MARK
-from nextscale.jobs.common.media.images import DecodeError, decode, decode_rgba
-from nextscale.jobs.generate.inputs import normalise_prompts
-from nextscale.jobs.generate.options import PromptKind
-from nextscale.jobs.generate.output_files import Mode, Written, with_pictures
+from nextscale.jobs.common.media.images import DecodeError, decode
 from nextscale.jobs.generate.serve.conversation import DecodedMessage, verbatim
 from nextscale.jobs.generate.serve.foreign_parameters import (
     CHAT_PARAMETER_RULES,
@@ -32,6 +28,11 @@ from nextscale.jobs.generate.serve.foreign_parameters import (
     mapped,
 )
 from nextscale.jobs.generate.serve.order import Order
+from nextscale.model.images.decoding import decode_rgba
+from nextscale.model.inference.inputs import normalise_prompts
+from nextscale.model.inference.options import PromptKind
+from nextscale.model.inference.outputs import Mode, Written, with_pictures
+from nextscale.model.prompts.placeholders import IMAGE_MARK
 from nextscale.model.transformer.generation.sampling_options import DEFAULTS, OPTIONS, TYPES
 
 MAX_PICTURES = 16

@@ -14,8 +14,8 @@ from itertools import groupby, takewhile
 
 from PIL import Image
 
-from nextscale.jobs.common.formats.placeholders import join_parts
-from nextscale.jobs.generate.output_files import SystemPrompt, Written, images, texts
+from nextscale.model.inference.outputs import SystemPrompt, Written, images, texts
+from nextscale.model.prompts.placeholders import join_parts
 
 _ATTACHMENTS = re.compile(r"\A<attached_files>.*?</attached_files>\s*", re.DOTALL)
 """A pattern for the list of uploads that Open WebUI puts at the start of a message for its tools."""

@@ -25,8 +25,9 @@ from nextscale.jobs.generate.serve.api import create_api
 from nextscale.jobs.generate.serve.engine import Engine
 from nextscale.jobs.generate.serve.image_store import ROUTE
 from nextscale.jobs.generate.serve.order import Order
-from nextscale.jobs.generate.serve.settings import Serving, Trained
+from nextscale.jobs.generate.serve.settings import Serving
 from nextscale.jobs.generate.serve.shared_actor import SharedStore
+from nextscale.model.inference.settings import Trained
 
 NAME = "nextscale"
 

@@ -14,21 +14,21 @@ from PIL import Image
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.hardware.out_of_memory import OutOfMemoryError
-from nextscale.jobs.common.formats.thoughts import has_thought_tokens
-from nextscale.jobs.common.models.exported import unknown_words
-from nextscale.jobs.common.models.resolve import text_tokenizer_of
-from nextscale.jobs.common.models.text_loading import load_text
-from nextscale.jobs.generate import cautions
-from nextscale.jobs.generate.generator import sample_seeds
-from nextscale.jobs.generate.model import Model
-from nextscale.jobs.generate.out_of_memory import within_memory
-from nextscale.jobs.generate.output_files import Written, images, texts
-from nextscale.jobs.generate.overflow import OVERFLOW_NOTICE
 from nextscale.jobs.generate.serve.conversation import to_training_format
 from nextscale.jobs.generate.serve.order import Accepted, Ended, Order, Picture, Text, _NoMemoryError
 from nextscale.jobs.generate.serve.resize import describe_resize, level_for, needs_padding
-from nextscale.jobs.generate.serve.settings import Trained
-from nextscale.jobs.generate.task import Task
+from nextscale.model.exports.exported import unknown_words
+from nextscale.model.exports.resolve import text_tokenizer_of
+from nextscale.model.exports.text_loading import load_text
+from nextscale.model.inference import cautions
+from nextscale.model.inference.generator import sample_seeds
+from nextscale.model.inference.model import Model
+from nextscale.model.inference.out_of_memory import within_memory
+from nextscale.model.inference.outputs import Written, images, texts
+from nextscale.model.inference.overflow import OVERFLOW_NOTICE
+from nextscale.model.inference.settings import Trained
+from nextscale.model.inference.task import Task
+from nextscale.model.prompts.thoughts import has_thought_tokens
 from nextscale.model.scales import ScaleSchedule, nearest
 from nextscale.model.text import BUILTIN
 from nextscale.model.transformer.generation.generate import generate

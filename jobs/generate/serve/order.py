@@ -13,8 +13,8 @@ from typing import Any, Protocol
 from PIL import Image
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.generate.output_files import Mode, Written
 from nextscale.jobs.generate.serve.conversation import DecodedMessage
+from nextscale.model.inference.outputs import Mode, Written
 
 
 class _NoMemoryError(UserError):

@@ -9,8 +9,8 @@ import math
 
 from PIL import Image, ImageOps
 
-from nextscale.jobs.generate.input_frame import border_colour
-from nextscale.jobs.generate.serve.settings import Trained
+from nextscale.model.inference.input_frame import border_colour
+from nextscale.model.inference.settings import Trained
 from nextscale.model.scales import nearest
 
 Size = tuple[int, int]

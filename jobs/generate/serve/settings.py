@@ -4,28 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from nextscale.jobs.evaluate.settings import Sampling
-from nextscale.jobs.tokenize.diffusion.settings import Refiner
-from nextscale.jobs.tokenize.extract.settings import FrameLevel
-
-
-@dataclass(frozen=True)
-class Trained:
-    """A description of a trained model: its weight folders, resolution levels and default sampling."""
-
-    name: str
-    transformer: str
-    tokenizer: str
-    level: str
-    levels: dict[str, FrameLevel]
-    text_tokenizer: str
-    sampling: Sampling
-    words: list[str] | None = None
-    """The vocabulary of the model's training texts, if it is known, for warnings about unknown words."""
-    refiner: Refiner | None = None
-    """The model's diffusion decoder, if it has one."""
-    families: list[str] | None = None
-    """The data families (task types) that the model was trained on, if they are known."""
+from nextscale.model.inference.settings import Trained
 
 
 @dataclass(frozen=True)

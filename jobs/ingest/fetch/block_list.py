@@ -23,7 +23,7 @@ from nextscale.infra.files.full_disk import raise_if_disk_full
 from nextscale.infra.files.text import wide_encoding
 from nextscale.infra.outputs.manifest import digest
 from nextscale.infra.system.terminal_text import printable
-from nextscale.jobs.common.fingerprints.places import content_of
+from nextscale.model.exports.folders import content_of
 
 Parse = Callable[[str], list[str]]
 """A function that parses a block list's line, without its comment, into entries.

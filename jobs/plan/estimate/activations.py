@@ -20,7 +20,8 @@ from typing import Literal
 import torch
 from torch import Tensor, nn
 
-from nextscale.jobs.tokenize.diffusion.settings import UPSCALE, BackboneSettings, StageName
+from nextscale.jobs.tokenize.diffusion.settings import UPSCALE, StageName
+from nextscale.model.diffusion.settings import BackboneSettings
 from nextscale.model.memory import count_memory
 from nextscale.model.meta_init import init_on_meta
 from nextscale.model.scales import ScaleSchedule, square
@@ -302,9 +303,7 @@ def diffusion_step(
 
     `dtype` is the dtype that the GPU computes in. For a pretrained backbone, only its configuration is read.
     """
-    from nextscale.jobs.tokenize.diffusion import (
-        decoder as diffusion,
-    )  # This import needs an optional dependency.
+    from nextscale.model.diffusion import decoder as diffusion  # This import needs an optional dependency.
 
     config = diffusion.DecoderConfig(tokenizer.code_features, tokenizer.stride, UPSCALE[stage])
     decoder = diffusion.outline(backbone, config, frozen=dtype).to("meta")

@@ -13,15 +13,12 @@ from nextscale.infra.config.inference import Inference
 from nextscale.jobs.benchmarks.settings import DrawSettings, LmmsEval
 from nextscale.jobs.benchmarks.suite import load_suite
 from nextscale.jobs.common.models.load import preset_config
-from nextscale.jobs.common.runtime.batch_runner import PIXELS_AT_ONCE
 from nextscale.jobs.curate.pictures.settings import EmbedSettings
 from nextscale.jobs.curate.t2i.settings import TopicSettings
 from nextscale.jobs.evaluate.families.settings import FamilyEvaluationSettings
 from nextscale.jobs.evaluate.overview.settings import OverviewSettings
-from nextscale.jobs.evaluate.settings import EvaluateSettings, InContextSettings, MetricsSettings, Sampling
+from nextscale.jobs.evaluate.settings import EvaluateSettings, InContextSettings, MetricsSettings
 from nextscale.jobs.evaluate.tasks.settings import SOLVED_AT_ONCE, TaskEvaluationSettings
-from nextscale.jobs.generate.batch_size import MAX_IMAGES, choose_gpu_batch
-from nextscale.jobs.generate.device import tokenizer_dtype
 from nextscale.jobs.generate.replay.settings import TEXTS_PER_UNIT, ReplaySettings, ReplayTextSettings
 from nextscale.jobs.plan.estimate import activations
 from nextscale.jobs.plan.estimate.activations import Learner, tokenizer_inference_bytes
@@ -29,12 +26,18 @@ from nextscale.jobs.plan.estimate.loads import CUDA_GIB, Load, Need, Setup, larg
 from nextscale.jobs.plan.estimate.reward_memory import estimate_reward_bytes
 from nextscale.jobs.plan.estimate.training_memory import count_transformer_parameters
 from nextscale.jobs.reinforce.settings import COMPARED_AT_ONCE, CompareSettings
-from nextscale.jobs.tokenize.diffusion.settings import DiffusionEvaluationSettings, Refinement
+from nextscale.jobs.tokenize.diffusion.settings import DiffusionEvaluationSettings
 from nextscale.jobs.tokenize.extract.codes import batch_size
 from nextscale.jobs.tokenize.extract.settings import Tokens, TokensSettings
 from nextscale.jobs.tokenize.extract.views import canvas
-from nextscale.jobs.tokenize.tokenizer.settings import CodebookSettings, Level, TokenizerEvaluationSettings
+from nextscale.jobs.tokenize.tokenizer.settings import CodebookSettings, TokenizerEvaluationSettings
+from nextscale.model.devices import PIXELS_AT_ONCE
+from nextscale.model.diffusion.settings import Refinement
 from nextscale.model.encoder_config import read_encoder_config
+from nextscale.model.inference.batch_size import MAX_IMAGES, choose_gpu_batch
+from nextscale.model.inference.device import tokenizer_dtype
+from nextscale.model.inference.settings import Sampling
+from nextscale.model.levels import Level
 from nextscale.model.memory import GIB
 from nextscale.model.scales import ScaleSchedule
 

@@ -14,8 +14,9 @@ from typing import Any
 
 import pyarrow as pa
 
+from nextscale.infra.words import normalise
 from nextscale.jobs.common.vlm.settings import SourceText
-from nextscale.jobs.curate.captions import judge_caption, normalise
+from nextscale.jobs.curate.captions import judge_caption
 from nextscale.jobs.curate.catalogue import kept_rows
 from nextscale.jobs.curate.edit import match as edit_match
 from nextscale.jobs.curate.edit import score as edit_score

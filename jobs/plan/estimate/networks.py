@@ -25,14 +25,14 @@ from nextscale.infra.hardware.machines import describe_hardware
 from nextscale.infra.outputs.manifest import digest
 from nextscale.jobs.common.media.tensors import computing_on
 from nextscale.jobs.common.models.load import preset_config
-from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.runtime.batch_runner import ON_CPU, Runner
-from nextscale.jobs.common.runtime.fp16_networks import is_safe_in_fp16
 from nextscale.jobs.plan.estimate.activations import Learner, count_parameters
 from nextscale.jobs.plan.estimate.training_memory import count_transformer_parameters
-from nextscale.jobs.tokenize.diffusion.settings import BackboneSettings
+from nextscale.model.diffusion.settings import BackboneSettings
 from nextscale.model.encoder_config import read_encoder_config
+from nextscale.model.exports.text_loading import load_text
+from nextscale.model.inference.fp16_networks import is_safe_in_fp16
 from nextscale.model.memory import KnownShapes
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.semantic import CONTEXT, embed_texts, new_semantic_encoder
@@ -281,7 +281,7 @@ def diffusion_pass(
     Text encoders are not counted. For a pretrained backbone, only its configuration is read.
     """
     # This import needs an optional dependency.
-    from nextscale.jobs.tokenize.diffusion.backbones import CONDITION_WIDTH, build_backbone
+    from nextscale.model.diffusion.backbones import CONDITION_WIDTH, build_backbone
 
     def build() -> tuple[nn.Module, Callable[[], Tensor]]:
         backbone, pictures = build_backbone(settings), max(1, learnt)

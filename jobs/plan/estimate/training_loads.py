@@ -13,7 +13,6 @@ from nextscale.jobs.common.models.resolve import find_export
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.training.optimizers.settings import OPTIMIZERS
 from nextscale.jobs.common.training.precision import PADDED_TO
-from nextscale.jobs.generate.device import tokenizer_dtype
 from nextscale.jobs.plan.estimate import activations
 from nextscale.jobs.plan.estimate.activations import PROMPT_TOKENS, Learner, tokenizer_inference_bytes
 from nextscale.jobs.plan.estimate.inference_loads import (
@@ -36,6 +35,7 @@ from nextscale.jobs.tokenize.diffusion.settings import DiffusionSettings, Diffus
 from nextscale.jobs.tokenize.semantic.settings import SemanticEncoder, SemanticSettings
 from nextscale.jobs.tokenize.tokenizer.settings import TokenizerSettings, TokenizerShared
 from nextscale.jobs.train.settings import Lora, Stage, TrainSettings
+from nextscale.model.inference.device import tokenizer_dtype
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.network.attention import has_flex_attention
 

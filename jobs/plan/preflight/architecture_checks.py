@@ -20,9 +20,10 @@ from nextscale.jobs.curate.video.settings import RaftFlow, TrackSettings
 from nextscale.jobs.generate.replay.settings import ReplaySettings
 from nextscale.jobs.plan.preflight.filters import filter_checks
 from nextscale.jobs.reinforce.settings import CompareSettings, EncoderReward, ObjectsReward, ReinforceSettings
-from nextscale.jobs.tokenize.diffusion.settings import DiffusionSettings, Small
+from nextscale.jobs.tokenize.diffusion.settings import DiffusionSettings
 from nextscale.jobs.tokenize.tokenizer.pretrained_names import ImportSettings
 from nextscale.jobs.tokenize.tokenizer.settings import CodebookSettings, TokenizerSettings
+from nextscale.model.diffusion.settings import Small
 from nextscale.model.scales import nearest
 
 Check = Callable[[], object]
@@ -129,9 +130,9 @@ def _is_published(settings: EmbedSettings | TopicSettings) -> bool:
 
 
 def _check_subject_encoder(settings: LocateSettings) -> None:
-    from nextscale.jobs.common.models.errors import blame_setting
     from nextscale.jobs.curate.t2i.main_subject.attention import require_dinov2
     from nextscale.jobs.curate.t2i.main_subject.locate import BLAMED
+    from nextscale.model.exports.errors import blame_setting
 
     with blame_setting(*BLAMED):
         require_dinov2(settings.encoder)

@@ -19,12 +19,12 @@ from nextscale.jobs.common.fingerprints.pins import (
     pin,
     replace_unserved_pins,
 )
-from nextscale.jobs.common.fingerprints.shipped_models import find_shipped
 from nextscale.jobs.common.models.settings import LANGUAGE_MODELS
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.evaluate.settings import MetricsSettings
 from nextscale.jobs.plan.preflight.architecture_checks import fit_checks
 from nextscale.jobs.plan.preflight.benchmarks import require_benchmarks, retired_models
+from nextscale.model.exports.shipped_models import find_shipped
 from nextscale.model.hub import PIN, UnavailableError, UnreachableError, count_missing_bytes, download_command
 
 

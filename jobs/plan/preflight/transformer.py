@@ -6,12 +6,14 @@ from pathlib import Path
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.notices import Notice, warn
-from nextscale.jobs.common.models.errors import blame_setting
-from nextscale.jobs.common.models.load import MOST_PADDED, NAME_A_BACKBONE, require_markers, sized_config
-from nextscale.jobs.common.models.resolve import find_export, text_tokenizer_of
+from nextscale.jobs.common.models.load import NAME_A_BACKBONE, require_markers, sized_config
+from nextscale.jobs.common.models.resolve import find_export
 from nextscale.jobs.common.models.settings import Model
-from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.common.recipe import Recipe
+from nextscale.model.exports.errors import blame_setting
+from nextscale.model.exports.loading import MOST_PADDED
+from nextscale.model.exports.resolve import text_tokenizer_of
+from nextscale.model.exports.text_loading import load_text
 from nextscale.model.hub import PIN, local_folder
 from nextscale.model.text import has_vocabulary, same_ids
 from nextscale.model.transformer.loading.architectures import decoder_fields

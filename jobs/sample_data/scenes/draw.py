@@ -6,8 +6,8 @@ import math
 
 from PIL import Image, ImageChops, ImageDraw
 
-from nextscale.jobs.common.media.encoding import encode_image
 from nextscale.jobs.sample_data.scenes.world import BACKGROUNDS, COLORS, Scene
+from nextscale.model.images.encoding import encode_image
 
 MIN_SIZE = 32
 MAX_SIZE = 1024

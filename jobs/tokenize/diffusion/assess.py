@@ -31,24 +31,22 @@ from nextscale.infra.outputs.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.charts.sheets import reconstruction_grid
 from nextscale.jobs.common.charts.style import encode_png
-from nextscale.jobs.common.media.images import fit_to
-from nextscale.jobs.common.media.tensors import computing_on, to_images, to_tensor
-from nextscale.jobs.common.models.load import explain_not_finite, load_tokenizer
+from nextscale.jobs.common.media.tensors import computing_on, to_tensor
+from nextscale.jobs.common.models.load import load_tokenizer
 from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.curate.understanding.read import Recogniser
 from nextscale.jobs.sample_data.scenes.truth import Truth
 from nextscale.jobs.sample_data.scenes.verify import verify
-from nextscale.jobs.tokenize.diffusion.decoder import DiffusionDecoder
 from nextscale.jobs.tokenize.diffusion.pictures import caption_of, enlarged, is_large_enough
-from nextscale.jobs.tokenize.diffusion.settings import (
-    UPSCALE,
-    Denoising,
-    DiffusionEvaluationSettings,
-    StageName,
-)
+from nextscale.jobs.tokenize.diffusion.settings import UPSCALE, DiffusionEvaluationSettings, StageName
 from nextscale.jobs.tokenize.tokenizer.dataset import Pictures, find_documents, hold_out_images
 from nextscale.jobs.tokenize.tokenizer.metrics import ALL, ReconstructionMetrics, load_judges
 from nextscale.jobs.tokenize.tokenizer.perceptual import Lpips
+from nextscale.model.diffusion.decoder import DiffusionDecoder
+from nextscale.model.diffusion.settings import Denoising
+from nextscale.model.exports.loading import explain_not_finite
+from nextscale.model.images.resizing import fit_to
+from nextscale.model.images.tensors import to_images
 from nextscale.model.scales import ScaleSchedule, nearest
 from nextscale.model.tokenizer import ImageTokenizer
 from nextscale.model.tokenizer.tokenizer import resize

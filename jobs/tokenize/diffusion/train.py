@@ -23,7 +23,8 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.media.tensors import computing_on
-from nextscale.jobs.common.models.load import load_tokenizer, model_folder, tokenizer_config
+from nextscale.jobs.common.models.load import load_tokenizer, tokenizer_config
+from nextscale.jobs.common.models.output_folders import model_folder
 from nextscale.jobs.common.training.launching.out_of_memory import for_batches
 from nextscale.jobs.common.training.launching.workers import run_loop
 from nextscale.jobs.common.training.loop import (
@@ -46,14 +47,15 @@ from nextscale.jobs.common.training.reporting.publish import (
     is_trained,
     to_rows,
 )
-from nextscale.jobs.tokenize.diffusion.decoder import DecoderConfig, DiffusionDecoder, outline, require_memory
 from nextscale.jobs.tokenize.diffusion.pictures import TrainingPictures, shrunk
-from nextscale.jobs.tokenize.diffusion.published import Published
-from nextscale.jobs.tokenize.diffusion.settings import UPSCALE, DiffusionSettings, Small
+from nextscale.jobs.tokenize.diffusion.settings import UPSCALE, DiffusionSettings
 from nextscale.jobs.tokenize.tokenizer.dataset import (
     Batch,
     decoding_workers,
 )
+from nextscale.model.diffusion.decoder import DecoderConfig, DiffusionDecoder, outline, require_memory
+from nextscale.model.diffusion.published import Published
+from nextscale.model.diffusion.settings import Small
 from nextscale.model.tokenizer import TokenizerConfig
 from nextscale.model.transformer.loading.checkpoint import WEIGHTS_FILE
 

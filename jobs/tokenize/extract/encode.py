@@ -26,7 +26,6 @@ from nextscale.jobs.common.formats.schemas import (
     from_row,
     to_row,
 )
-from nextscale.jobs.common.formats.sequences import as_dialogue, to_parts, tokenize_segments
 from nextscale.jobs.common.runtime.ahead import ahead
 from nextscale.jobs.common.runtime.attempts import die
 from nextscale.jobs.common.runtime.decoding import DecodingBudget, decoding_threads
@@ -36,6 +35,7 @@ from nextscale.jobs.tokenize.extract.contents import list_contents
 from nextscale.jobs.tokenize.extract.prepare import Picture, Prepared, Refusal, load, prepare
 from nextscale.jobs.tokenize.extract.settings import Views
 from nextscale.jobs.tokenize.extract.views import canvas
+from nextscale.model.prompts.sequences import as_dialogue, to_parts, tokenize_segments
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.text import TextTokenizer
 from nextscale.model.transformer.config import ContextMode

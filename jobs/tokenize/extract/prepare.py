@@ -21,7 +21,6 @@ from nextscale.jobs.common.media.images import (
     DecodeError,
     choose_decoded_side,
     decode_covering,
-    fit_to,
     get_full_size,
     require_size,
 )
@@ -30,6 +29,7 @@ from nextscale.jobs.common.runtime.ahead import Load
 from nextscale.jobs.common.runtime.attempts import UNEXPECTED, die
 from nextscale.jobs.tokenize.extract.settings import Views
 from nextscale.jobs.tokenize.extract.views import canvas, views_of
+from nextscale.model.images.resizing import fit_to
 from nextscale.model.scales import ScaleSchedule, nearest
 
 

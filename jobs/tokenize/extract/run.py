@@ -19,7 +19,6 @@ from nextscale.infra.outputs.manifest import Manifest, Output, Receipt, open_tab
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.encoders.memory import worker_bytes
 from nextscale.jobs.common.models.load import tokenizer_config
-from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.common.runtime.attempts import close_attempts, new_session
 from nextscale.jobs.common.runtime.units import TRIES_IF_COUNTED, Unit, run_units
 from nextscale.jobs.tokenize.extract.figures import total_figures
@@ -30,6 +29,7 @@ from nextscale.jobs.tokenize.extract.show import decoded_back
 from nextscale.jobs.tokenize.extract.unit import Extractor
 from nextscale.jobs.tokenize.extract.used_documents import Share, is_read, read_used
 from nextscale.jobs.tokenize.tokenizer.check import require_codebook, require_level
+from nextscale.model.exports.text_loading import load_text
 
 TOKENIZER = "tokenizer/joint"
 _USED = "used/"

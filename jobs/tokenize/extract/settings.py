@@ -11,8 +11,8 @@ from nextscale.infra.config.section import Section, Weights
 from nextscale.infra.outputs.document import Family
 from nextscale.jobs.common.models.settings import ContextMode
 from nextscale.jobs.pack.settings import Portion
-from nextscale.jobs.tokenize.tokenizer.settings import Level
 from nextscale.jobs.train.settings import Stage
+from nextscale.model.levels import Level
 
 
 class SelfCorrection(Section):
@@ -43,17 +43,6 @@ class Views(Section):
     """Whether views also mirror the image, unless its text says "left" or "right".
 
     Mirroring doubles the encoding time. Turn it off for images that contain writing.
-    """
-
-
-class FrameLevel(Level):
-    """A resolution level: the multi-scale schedules (aspect ratio buckets) that images are fitted to."""
-
-    max_frames: int = Field(default=5, ge=2)
-    """The maximum number of images in an interleaved document, such as a clip's frames: 5 at 512 pixels
-    and 3 at 1024 in the paper (5.4).
-
-    Only extraction applies it, so changing it does not retrain the tokenizer.
     """
 
 

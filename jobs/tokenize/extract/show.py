@@ -25,15 +25,18 @@ from nextscale.infra.outputs.manifest import Output, Receipt, digest, open_table
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.charts.sheets import reconstruction_grid
 from nextscale.jobs.common.formats.schemas import SegmentTokens, from_row
-from nextscale.jobs.common.media.images import decode, fit_to
-from nextscale.jobs.common.media.tensors import computing_on, to_images
-from nextscale.jobs.common.models.load import explain_not_finite, load_tokenizer
+from nextscale.jobs.common.media.images import decode
+from nextscale.jobs.common.media.tensors import computing_on
+from nextscale.jobs.common.models.load import load_tokenizer
 from nextscale.jobs.common.runtime.attempts import Span
 from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.common.runtime.prefetch import MOST_WORKERS
 from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.tokenize.extract.plan import Plan, Tar
 from nextscale.jobs.tokenize.extract.views import canvas, first_view
+from nextscale.model.exports.loading import explain_not_finite
+from nextscale.model.images.resizing import fit_to
+from nextscale.model.images.tensors import to_images
 
 SAMPLES = 8
 """The number of images in the preview."""

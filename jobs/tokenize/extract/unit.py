@@ -14,7 +14,6 @@ from nextscale.infra.outputs.manifest import Receipt
 from nextscale.jobs.common.formats.curated_tars import Media
 from nextscale.jobs.common.formats.schemas import choose_tokens_schema, with_metadata
 from nextscale.jobs.common.models.load import load_tokenizer
-from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.common.runtime.attempts import (
     DEATHS_OF_ONE,
     WORKER_DIED,
@@ -37,6 +36,7 @@ from nextscale.jobs.tokenize.extract.prepare import Refusal
 from nextscale.jobs.tokenize.extract.reuse import IMAGE_KEYS, KEYS, content_key, image_key
 from nextscale.jobs.tokenize.extract.used_documents import UNUSED
 from nextscale.jobs.tokenize.tokenizer.latents import cache_latents
+from nextscale.model.exports.text_loading import load_text
 from nextscale.model.tokenizer import Correction
 
 GROUP_DOCUMENTS = 256

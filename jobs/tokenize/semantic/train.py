@@ -26,9 +26,8 @@ from nextscale.infra.outputs.splits import SPLIT
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.charts.sheets import contact_sheet
 from nextscale.jobs.common.encoders.encoder import TrainedOn
-from nextscale.jobs.common.media.tensors import computing_on, mixed_precision, to_images
+from nextscale.jobs.common.media.tensors import computing_on, mixed_precision
 from nextscale.jobs.common.models.load import preset_config, published_folder
-from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.common.training.launching.out_of_memory import for_whole_batch
 from nextscale.jobs.common.training.launching.workers import run_loop
 from nextscale.jobs.common.training.loop import (
@@ -64,6 +63,8 @@ from nextscale.jobs.tokenize.semantic.dataset import (
 )
 from nextscale.jobs.tokenize.semantic.settings import SemanticSettings
 from nextscale.jobs.tokenize.tokenizer.dataset import hold_out
+from nextscale.model.exports.text_loading import load_text
+from nextscale.model.images.tensors import to_images
 from nextscale.model.semantic import (
     CONTEXT,
     embed_images,

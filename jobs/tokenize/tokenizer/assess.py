@@ -27,7 +27,6 @@ from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.charts.bars import bar_chart
 from nextscale.jobs.common.charts.sheets import reconstruction_grid
 from nextscale.jobs.common.charts.style import encode_png
-from nextscale.jobs.common.media.tensors import to_images
 from nextscale.jobs.common.models.load import load_tokenizer
 from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.tokenize.tokenizer.dataset import (
@@ -36,10 +35,11 @@ from nextscale.jobs.tokenize.tokenizer.dataset import (
     hold_out_images,
     list_curated_folders,
 )
-from nextscale.jobs.tokenize.tokenizer.garbling import is_garbled
 from nextscale.jobs.tokenize.tokenizer.metrics import ALL, ReconstructionMetrics, load_judges, reconstruct
 from nextscale.jobs.tokenize.tokenizer.perceptual import Lpips
 from nextscale.jobs.tokenize.tokenizer.settings import TokenizerEvaluationSettings
+from nextscale.model.images.tensors import to_images
+from nextscale.model.inference.garbling import is_garbled
 
 STAGES = ("pixel", "joint", "decoder")
 """The names of the tokenizer's training stages, in order."""

@@ -7,7 +7,8 @@ from nextscale.infra.notices import Notice, warn
 from nextscale.jobs.common.models.load import preset_config
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.tokenize.tokenizer.pretrained import config_of
-from nextscale.jobs.tokenize.tokenizer.settings import Level, Tokenizer
+from nextscale.jobs.tokenize.tokenizer.settings import Tokenizer
+from nextscale.model.levels import Level
 from nextscale.model.scales import var
 from nextscale.model.tokenizer import TokenizerConfig
 from nextscale.model.tokenizer.dictionary import SCALES

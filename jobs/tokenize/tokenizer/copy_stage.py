@@ -9,7 +9,7 @@ from nextscale.infra.job import JobSpec, commit, only_input
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.common.models.load import model_folder
+from nextscale.jobs.common.models.output_folders import model_folder
 from nextscale.jobs.tokenize.tokenizer.pretrained_names import CopySettings
 
 

@@ -23,17 +23,13 @@ from torch import Tensor
 from nextscale.infra.errors import UserError
 from nextscale.infra.outputs.document import Document
 from nextscale.infra.outputs.splits import TRAIN, VALIDATION
-from nextscale.jobs.common.media.images import (
-    DecodeError,
-    choose_decoded_side,
-    decode_covering,
-    fit_to,
-)
-from nextscale.jobs.common.media.tensors import to_floats
+from nextscale.jobs.common.media.images import DecodeError, choose_decoded_side, decode_covering
 from nextscale.jobs.common.runtime.prefetch import load_ahead, spare_cores
 from nextscale.jobs.curate.t2i.tar_offsets import PictureRef as PictureRef
 from nextscale.jobs.curate.t2i.tar_offsets import documents_in
 from nextscale.jobs.tokenize.tokenizer.image_table import ImageTable
+from nextscale.model.images.resizing import fit_to
+from nextscale.model.images.tensors import to_floats
 from nextscale.model.scales import ScaleSchedule, nearest
 
 Indices = npt.NDArray[np.int64]

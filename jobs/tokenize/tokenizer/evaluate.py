@@ -13,9 +13,9 @@ from torch import Tensor
 from nextscale.infra.outputs.manifest import Output
 from nextscale.jobs.common.charts.bars import bar_chart
 from nextscale.jobs.common.charts.sheets import reconstruction_grid
-from nextscale.jobs.common.media.tensors import to_images
 from nextscale.jobs.tokenize.tokenizer.dataset import Pictures
 from nextscale.jobs.tokenize.tokenizer.metrics import ALL, ReconstructionMetrics, reconstruct
+from nextscale.model.images.tensors import to_images
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer import ImageTokenizer
 

@@ -24,7 +24,6 @@ from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import Manifest, Output, digest
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.media.tensors import computing_on
-from nextscale.jobs.common.models.errors import blame_setting
 from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.tokenize.tokenizer.dataset import (
     Batch,
@@ -35,6 +34,7 @@ from nextscale.jobs.tokenize.tokenizer.dataset import (
 )
 from nextscale.jobs.tokenize.tokenizer.latents import cache_latents
 from nextscale.jobs.tokenize.tokenizer.settings import CodebookSettings
+from nextscale.model.exports.errors import blame_setting
 from nextscale.model.scales import ScaleSchedule, nearest
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.tokenizer.autoencoder import CODES, config_for, find_file, load_networks

@@ -18,11 +18,12 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.jobs.common.charts.sheets import reconstruction_sheet
 from nextscale.jobs.common.media.images import DecodeError, decode, fit
-from nextscale.jobs.common.media.tensors import to_images, to_tensor
-from nextscale.jobs.common.models.load import require_model_format
+from nextscale.jobs.common.media.tensors import to_tensor
 from nextscale.jobs.ingest.sources.names import DATA, split
 from nextscale.jobs.tokenize.tokenizer.assess import SHOWN
 from nextscale.jobs.tokenize.tokenizer.metrics import ALL, Figures, ReconstructionMetrics, reconstruct
+from nextscale.model.exports.folders import require_model_format
+from nextscale.model.images.tensors import to_images
 from nextscale.model.scales import TABLE_14_STEPS, ScaleSchedule, nearest, square, table14, tokenflow, var
 from nextscale.model.tokenizer import ImageTokenizer
 

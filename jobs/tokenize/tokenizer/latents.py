@@ -22,8 +22,8 @@ from torch import Tensor, nn
 from nextscale.infra.files import storage
 from nextscale.infra.files.caches import add_checksum, read_entry
 from nextscale.jobs.common.runtime.batch_runner import ON_CPU, Runner
-from nextscale.jobs.common.runtime.fp16_networks import computes_in_fp16
 from nextscale.jobs.tokenize.tokenizer.settings import GPU_LATENTS, LATENTS
+from nextscale.model.inference.fp16_networks import computes_in_fp16
 from nextscale.model.tokenizer import ImageTokenizer
 
 

@@ -20,11 +20,11 @@ from torchmetrics.image.fid import FrechetInceptionDistance, NoTrainInceptionV3
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files.full_disk import scratch_folder
-from nextscale.jobs.common.models.load import explain_not_finite
 from nextscale.jobs.common.models.state_dicts import load_weights
 from nextscale.jobs.tokenize.tokenizer.perceptual import LEAST_SIDE as LPIPS_LEAST_SIDE
 from nextscale.jobs.tokenize.tokenizer.perceptual import Lpips
 from nextscale.jobs.tokenize.tokenizer.settings import TokenizerEvaluation
+from nextscale.model.exports.loading import explain_not_finite
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer import ImageTokenizer
 from nextscale.model.tokenizer.codebook import code_use

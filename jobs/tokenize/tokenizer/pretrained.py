@@ -17,16 +17,18 @@ from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.encoders.encoder_kind import FIX, SEMANTIC_SETTING
-from nextscale.jobs.common.fingerprints.shipped_models import export_part, find_shipped
-from nextscale.jobs.common.models.errors import blame_setting
-from nextscale.jobs.common.models.exported import LORA_CONFIG
-from nextscale.jobs.common.models.load import load_tokenizer, model_folder, published_folder
-from nextscale.jobs.common.models.resolve import Export, resolve
+from nextscale.jobs.common.models.load import load_tokenizer, published_folder
+from nextscale.jobs.common.models.output_folders import model_folder
+from nextscale.jobs.common.models.resolve import resolve
 from nextscale.jobs.tokenize.tokenizer.fit import blame_autoencoder, recall_autoencoder_config
 from nextscale.jobs.tokenize.tokenizer.pretrained_names import ImportSettings, is_file, part_name
 from nextscale.jobs.tokenize.tokenizer.settings import Tokenizer
 from nextscale.jobs.tokenize.tokenizer.sizes import sized_preset
 from nextscale.model.encoder_config import read_encoder_config
+from nextscale.model.exports.errors import blame_setting
+from nextscale.model.exports.exported import LORA_CONFIG
+from nextscale.model.exports.resolve import Export
+from nextscale.model.exports.shipped_models import export_part, find_shipped
 from nextscale.model.folder_format import read_config
 from nextscale.model.hub import UnavailableError, is_hub_name, local_file, local_folder
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig

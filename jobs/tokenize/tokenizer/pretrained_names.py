@@ -6,8 +6,8 @@ import re
 from typing import Annotated, Literal
 
 from nextscale.infra.config.section import Section, Weights
-from nextscale.jobs.common.fingerprints.places import find_weights
-from nextscale.jobs.common.fingerprints.shipped_models import find_shipped, is_shipped_model
+from nextscale.model.exports.folders import find_weights
+from nextscale.model.exports.shipped_models import find_shipped, is_shipped_model
 
 Part = Literal["semantic", "joint", "decoder"]
 

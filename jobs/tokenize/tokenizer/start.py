@@ -11,12 +11,12 @@ from torch import Tensor, nn
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.common.encoders.encoder_kind import FIX, SEMANTIC_SETTING
-from nextscale.jobs.common.models.errors import blame_setting
 from nextscale.jobs.common.models.load import load_tokenizer, published_folder
 from nextscale.jobs.common.training.loop import Task
 from nextscale.jobs.tokenize.tokenizer.settings import TokenizerSettings
 from nextscale.jobs.tokenize.tokenizer.sizes import sized_preset
 from nextscale.model.encoder_config import read_encoder_config
+from nextscale.model.exports.errors import blame_setting
 from nextscale.model.scales import ScaleSchedule
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.tokenizer.codebook import initialize_codebook

@@ -13,12 +13,12 @@ from typing import Any
 import torch
 
 from nextscale.infra.outputs.manifest import find_manifest
-from nextscale.jobs.common.models.errors import blame_setting
 from nextscale.jobs.common.models.load import NAME_A_BACKBONE
 from nextscale.jobs.common.models.resolve import find_export
 from nextscale.jobs.common.models.settings import LANGUAGE_MODELS, Model
-from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.train.held_out.prose_record import PROSE, ProseLoss
+from nextscale.model.exports.errors import blame_setting
+from nextscale.model.exports.text_loading import load_text
 from nextscale.model.hub import PIN
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.loss import LossReport

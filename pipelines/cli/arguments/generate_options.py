@@ -9,7 +9,7 @@ from typing import Annotated, Any
 
 from typer import Argument, BadParameter, Option
 
-from nextscale.jobs.generate.options import PromptKind
+from nextscale.model.inference.options import PromptKind
 from nextscale.model.transformer.generation.sampling_options import OPTIONS, TYPES
 
 RECIPES = "Default: as in the recipe."

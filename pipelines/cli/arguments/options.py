@@ -9,7 +9,7 @@ import typer
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import SOURCE_SPECS
-from nextscale.jobs.common.fingerprints.shipped_models import shipped_models
+from nextscale.model.exports.shipped_models import shipped_models
 
 HomeOption = Annotated[
     str | None,

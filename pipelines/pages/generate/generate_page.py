@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING
 
 from fastapi import APIRouter, Response
 
-from nextscale.jobs.common.fingerprints.shipped_models import shipped_models
 from nextscale.jobs.generate.serve.order import Order
+from nextscale.model.exports.shipped_models import shipped_models
 from nextscale.pipelines.pages.common.home_models import open_for_request
 from nextscale.pipelines.pages.common.snapshot import SnapshotCache
 from nextscale.pipelines.pages.overview.overview_images import find_latest_samples

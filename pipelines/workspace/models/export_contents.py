@@ -21,7 +21,7 @@ def build_card_recipe(stored: StoredModel) -> Recipe:
     Hub models get their pinned commits, and the base model is named as the starting point. `input_features`
     is read from the weights' config, because a fine-tuned model keeps the value of its base.
     """
-    from nextscale.jobs.common.models.load import model_folder
+    from nextscale.jobs.common.models.output_folders import model_folder
     from nextscale.model.transformer.config import TransformerConfig
 
     recipe = stored.with_commits(stored.recipe)
@@ -42,9 +42,9 @@ def factors_of(stored: StoredModel) -> list[Mapping[str, Tensor]]:
     Raises:
         UserError: no stage used LoRA.
     """
-    from nextscale.jobs.common.models.stored import StoredTensors
     from nextscale.jobs.common.training.checkpoints.merged_lora import FACTORS
     from nextscale.jobs.common.training.checkpoints.reading import factors_at
+    from nextscale.model.exports.stored import StoredTensors
 
     found: list[Mapping[str, Tensor]] = []
     for one in stored.trainings():
@@ -66,8 +66,9 @@ def base_of(stored: StoredModel, given: str | None) -> str:
     Raises:
         UserError: the base exists only inside a home.
     """
-    from nextscale.jobs.common.models.errors import blame_setting
-    from nextscale.jobs.common.models.resolve import Export, resolve
+    from nextscale.jobs.common.models.resolve import resolve
+    from nextscale.model.exports.errors import blame_setting
+    from nextscale.model.exports.resolve import Export
 
     name = given or stored.base
     if name is None or find_manifest(name):

@@ -19,8 +19,8 @@ from nextscale.infra.files import storage
 from nextscale.infra.outputs.formats import require_json_format
 from nextscale.infra.outputs.manifest import MANIFEST
 from nextscale.infra.system.alive import in_turn
-from nextscale.jobs.common.fingerprints.shipped_models import shipped_models
 from nextscale.jobs.common.training.reporting.run_files import name_of
+from nextscale.model.exports.shipped_models import shipped_models
 
 FILE = "recipes/labels.json"
 

@@ -21,9 +21,10 @@ from nextscale.infra.config.settings import resolve_home
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.manifest import MANIFEST
-from nextscale.jobs.common.fingerprints.shipped_models import DEFAULT_MODEL, find_shipped, shipped_models
-from nextscale.jobs.common.models.resolve import Description, Export, require_export
-from nextscale.jobs.generate.serve.settings import Trained
+from nextscale.jobs.common.models.resolve import Description
+from nextscale.model.exports.resolve import Export, require_export
+from nextscale.model.exports.shipped_models import DEFAULT_MODEL, find_shipped, shipped_models
+from nextscale.model.inference.settings import Trained
 from nextscale.pipelines.workspace.models.labels import find_named_run
 
 if TYPE_CHECKING:

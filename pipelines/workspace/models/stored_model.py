@@ -20,8 +20,7 @@ from nextscale.infra.outputs.document import TextSegment
 from nextscale.infra.outputs.manifest import MANIFEST, read_table
 from nextscale.jobs.common.fingerprints.pins import apply_pins, revisions
 from nextscale.jobs.common.fingerprints.places import map_places
-from nextscale.jobs.common.models.exported import Exported, words_in
-from nextscale.jobs.common.models.resolve import exported_with
+from nextscale.jobs.common.models.output_folders import OUTPUTS
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.training.checkpoints.files import files_by_step, is_finished
 from nextscale.jobs.common.training.checkpoints.settings import BEST, steps_in
@@ -34,10 +33,12 @@ from nextscale.jobs.common.training.reporting.run_files import (
     training_of,
 )
 from nextscale.jobs.evaluate.settings import Evaluation
-from nextscale.jobs.generate.serve.settings import Trained
 from nextscale.jobs.ingest.sources.settings import Drawn, SceneTextsSource
 from nextscale.jobs.reinforce.settings import NAME as RL
-from nextscale.jobs.tokenize.diffusion.settings import Refiner
+from nextscale.model.diffusion.settings import Refiner
+from nextscale.model.exports.exported import Exported, words_in
+from nextscale.model.exports.resolve import exported_with
+from nextscale.model.inference.settings import Trained
 from nextscale.pipelines.workspace.models.labels import Label, change_label, read_labels, run_of
 from nextscale.pipelines.workspace.models.unrecorded import have_same_codes, likely_recipe, nearest_tokenizer
 
@@ -402,6 +403,7 @@ def of_stage(recipe: Recipe, stage: str, transformer: str, tokenizer: str) -> Tr
         text_tokenizer=recipe.model.text_tokenizer,
         sampling=recipe.evaluation.sampling,
         families=recipe.families_up_to(stage),
+        folders=OUTPUTS,
     )
 
 

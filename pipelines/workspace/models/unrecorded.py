@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.tokenize.extract.settings import FrameLevel
+from nextscale.model.levels import FrameLevel
 
 if TYPE_CHECKING:
     from nextscale.assets.home.locate import Place

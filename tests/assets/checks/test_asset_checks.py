@@ -64,13 +64,9 @@ from nextscale.jobs.ingest.sources.settings import ScenesSource
 from nextscale.jobs.pack.catalogue import SCHEMA as PACKS_CATALOGUE
 from nextscale.jobs.pack.settings import Packing, PackSettings
 from nextscale.jobs.tokenize.extract.settings import Tokens, TokensSettings
-from nextscale.jobs.tokenize.tokenizer.settings import (
-    Level,
-    TokenizerSettings,
-    TokenizerShared,
-    TokenizerStage,
-)
+from nextscale.jobs.tokenize.tokenizer.settings import TokenizerSettings, TokenizerShared, TokenizerStage
 from nextscale.jobs.train.settings import Stage, TrainSettings
+from nextscale.model.levels import Level
 from nextscale.model.scales import ScaleSchedule
 
 THRESHOLDS = thresholds_hold(RULES, "filters")

@@ -25,9 +25,9 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.outputs.document import format_id
 from nextscale.infra.outputs.manifest import Output
 from nextscale.jobs.common.media.videos import Frame, encode
-from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.pack.data_cards.card import make_card, read_card
 from nextscale.jobs.pack.data_cards.markdown import as_markdown
+from nextscale.model.exports.text_loading import load_text
 from nextscale.pipelines.pages.app import create_app, open_site
 from nextscale.pipelines.workspace.models.data_cards import card_of
 

@@ -36,9 +36,9 @@ from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.benchmarks import draw, lmms, prompts, score
 from nextscale.jobs.benchmarks.settings import DrawSettings, LmmsSettings, PromptSettings, ScoreSettings
 from nextscale.jobs.benchmarks.summary import Summary, read_summary, tabulate
-from nextscale.jobs.common.models.exported import read_exported
-from nextscale.jobs.common.models.resolve import find_exported
 from nextscale.jobs.sample_data.scenes.sample import make_sample
+from nextscale.model.exports.exported import read_exported
+from nextscale.model.exports.resolve import find_exported
 
 pytestmark = pytest.mark.usefixtures("ray_session")
 

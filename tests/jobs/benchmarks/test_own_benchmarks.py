@@ -11,7 +11,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec, Resources, load_job, spec_type
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.benchmarks.summary import read_summary, tabulate
-from nextscale.jobs.common.models.resolve import find_exported
+from nextscale.model.exports.resolve import find_exported
 from nextscale.pipelines.project import load_recipe
 
 pytestmark = pytest.mark.usefixtures("ray_session")

@@ -4,7 +4,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from nextscale.jobs.curate.captions import judge_caption, normalise
+from nextscale.infra.words import normalise
+from nextscale.jobs.curate.captions import judge_caption
 from nextscale.jobs.curate.pictures.settings import Captions
 
 

@@ -13,11 +13,12 @@ from small_project import small_recipe
 
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.media.images import decode, decode_rgba
+from nextscale.jobs.common.media.images import decode
 from nextscale.jobs.curate.documents import drawing_document
 from nextscale.jobs.curate.faces.blur import blur, blur_documents
 from nextscale.jobs.curate.faces.detect import detector
 from nextscale.jobs.curate.faces.settings import FaceBlur
+from nextscale.model.images.decoding import decode_rgba
 
 CASCADES = FaceBlur(model=None)
 PORTRAIT = Image.open(get_sample_data("grace_hopper.jpg", asfileobj=False)).resize((128, 150))

@@ -8,7 +8,7 @@ from tests.model.pretend_gpu import pretend_gpu
 from nextscale.infra.notices import Notice
 from nextscale.jobs.evaluate.families.held_out import Example
 from nextscale.jobs.evaluate.families.losses import measure_documents, measure_targets
-from nextscale.jobs.generate.overflow import retry_in_fp32
+from nextscale.model.inference.overflow import retry_in_fp32
 
 DOCUMENTS = [
     [text(4, loss=False), image(WIDE)],

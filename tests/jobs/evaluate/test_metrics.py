@@ -33,9 +33,10 @@ from nextscale.jobs.evaluate import image_sets, metrics_job
 from nextscale.jobs.evaluate.judges import EncoderJudge, load_judge
 from nextscale.jobs.evaluate.metrics_table import as_markdown
 from nextscale.jobs.evaluate.real_images import read_split
-from nextscale.jobs.evaluate.settings import Metrics, MetricsSettings, Sampling
+from nextscale.jobs.evaluate.settings import Metrics, MetricsSettings
 from nextscale.jobs.pack.contents import draw_fractions
-from nextscale.jobs.tokenize.tokenizer.settings import Level
+from nextscale.model.inference.settings import Sampling
+from nextscale.model.levels import Level
 
 LEAST, SCENES = 8, 40
 

@@ -12,9 +12,9 @@ from nextscale.assets.graph import job_assets
 from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.manifest import Output, read_table
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.common.fingerprints.places import find_weights
 from nextscale.jobs.evaluate.tasks.run import VERDICTS, run
 from nextscale.jobs.evaluate.tasks.settings import TaskEvaluationSettings
+from nextscale.model.exports.folders import find_weights
 from nextscale.pipelines.project import load_recipe
 
 KEY = "evaluation/rl/tasks"

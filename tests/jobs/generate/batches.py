@@ -6,7 +6,7 @@ from unittest.mock import patch
 import numpy as np
 from PIL import Image
 
-from nextscale.jobs.generate import out_of_memory
+from nextscale.model.inference import out_of_memory
 
 
 @contextmanager

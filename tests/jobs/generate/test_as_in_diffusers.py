@@ -7,8 +7,8 @@ from PIL import Image
 
 import nextscale
 from nextscale.infra.errors import UserError
-from nextscale.jobs.generate.inputs import read_image, read_mask
-from nextscale.jobs.generate.options import checked
+from nextscale.model.inference.inputs import read_image, read_mask
+from nextscale.model.inference.options import checked
 
 PIXELS = np.random.default_rng(0).integers(0, 256, (6, 8, 3), np.uint8)
 CHANNELS_FIRST = torch.from_numpy(PIXELS).permute(2, 0, 1)

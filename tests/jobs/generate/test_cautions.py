@@ -9,8 +9,8 @@ from PIL import Image
 import nextscale
 from nextscale.jobs.common.encoders.int8 import probe_images
 from nextscale.jobs.common.media.images import decode
-from nextscale.jobs.generate.cautions import GarbledImage, check_prompt_words
 from nextscale.jobs.sample_data.scenes.sample import make_sample
+from nextscale.model.inference.cautions import GarbledImage, check_prompt_words
 from nextscale.pipelines.workspace.models.resolve import find_model
 
 PHOTO = probe_images()[0]

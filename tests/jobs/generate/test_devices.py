@@ -10,8 +10,8 @@ from tests.model.pretend_cuda import pretend_cuda
 import nextscale
 from nextscale import UserError
 from nextscale.jobs.common.models.load import load_tokenizer, load_transformer
-from nextscale.jobs.common.models.resolve import require_export
 from nextscale.jobs.reinforce import flow_grpo_server
+from nextscale.model.exports.resolve import require_export
 from nextscale.model.tokenizer import ImageTokenizer
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.pipelines.cli.generate import generate

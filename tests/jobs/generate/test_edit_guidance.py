@@ -7,7 +7,7 @@ from PIL import Image
 
 import nextscale
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.models.resolve import require_export
+from nextscale.model.exports.resolve import require_export
 
 EDIT = [[Image.new("RGB", (64, 64), "white"), "Make the background black."]]
 

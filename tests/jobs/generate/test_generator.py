@@ -18,17 +18,12 @@ from tests.jobs.support import LEVEL, commit, publish_tokenizer, publish_transfo
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.outputs.manifest import Output, read_manifest
-from nextscale.jobs.evaluate.settings import Sampling
-from nextscale.jobs.generate.generator import Ask, Generator, generate, sample_seeds
-from nextscale.jobs.generate.output_files import (
-    PNG_KEY,
-    Generation,
-    images,
-    markdown_files,
-    sheet_png,
-    texts,
-)
-from nextscale.jobs.tokenize.tokenizer.settings import Level
+from nextscale.jobs.generate.generator import generate, load_generator
+from nextscale.jobs.generate.output_files import markdown_files, sheet_png
+from nextscale.model.inference.generator import Ask, sample_seeds
+from nextscale.model.inference.outputs import PNG_KEY, Generation, images, texts
+from nextscale.model.inference.settings import Sampling
+from nextscale.model.levels import Level
 from nextscale.model.text import Markers, load_text_tokenizer
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 
@@ -97,7 +92,7 @@ def test_the_seed_decides_the_picture(models: Models) -> None:
 
 
 def test_more_samples_leave_the_first_ones_as_they_were(models: Models) -> None:
-    generator = Generator.load(*models, LEVEL, "builtin")
+    generator = load_generator(*models, LEVEL, "builtin")
     few = generator.sample("a star", sample_seeds(0, "a star", 1), Sampling())
     many = generator.sample("a star", sample_seeds(0, "a star", 3), Sampling())
     assert np.abs(np.asarray(few[0], int) - np.asarray(many[0], int)).max() <= 2
@@ -183,7 +178,7 @@ def test_an_answer_ends_at_its_marker_if_documents_end_otherwise(models: Models)
         def decode(self, ids: Sequence[int]) -> str:
             return " ".join(map(str, ids))
 
-    generator = Generator.load(*models, LEVEL, "builtin")
+    generator = load_generator(*models, LEVEL, "builtin")
     generator.transformer.config = replace(generator.transformer.config, dialogue=True)
     ask = Ask("a star", mode="text", max_text=9)
     ((written,),) = replace(generator, text=Other(end=1024)).write(ask, [1], Sampling())

@@ -14,11 +14,17 @@ from tests.model.pretend_gpu import pretend_gpu
 from nextscale import UserError
 from nextscale.infra.config.inference import Inference
 from nextscale.infra.notices import Notice
-from nextscale.jobs.evaluate.settings import Sampling
-from nextscale.jobs.generate.batch_size import MAX_IMAGES, choose_gpu_batch, estimate_batch_bytes, merge_units
-from nextscale.jobs.generate.generator import Ask, Generator
-from nextscale.jobs.generate.output_files import images
-from nextscale.jobs.generate.overflow import convert_to_fp32
+from nextscale.jobs.generate.generator import load_generator
+from nextscale.model.inference.batch_size import (
+    MAX_IMAGES,
+    choose_gpu_batch,
+    estimate_batch_bytes,
+    merge_units,
+)
+from nextscale.model.inference.generator import Ask
+from nextscale.model.inference.outputs import images
+from nextscale.model.inference.overflow import convert_to_fp32
+from nextscale.model.inference.settings import Sampling
 from nextscale.model.scales import nearest, square, table14
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.generation.generate import generate
@@ -42,7 +48,7 @@ def models(tmp_path_factory):
 
 
 def load(models, **options):
-    return Generator.load(*models, LEVEL, "builtin", **options)
+    return load_generator(*models, LEVEL, "builtin", **options)
 
 
 def ask_for(generator, count):

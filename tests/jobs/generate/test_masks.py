@@ -8,9 +8,9 @@ from PIL import Image
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.notices import Notice
-from nextscale.jobs.generate.inputs import read_image, read_mask
-from nextscale.jobs.generate.mask_prompts import guess_kind
-from nextscale.jobs.generate.output_files import with_pictures
+from nextscale.model.inference.inputs import read_image, read_mask
+from nextscale.model.inference.mask_prompts import guess_kind
+from nextscale.model.inference.outputs import with_pictures
 
 PHOTO = Image.fromarray(np.random.default_rng(0).integers(0, 256, (32, 48, 3), np.uint8))
 WANTED = np.zeros((32, 48), bool)

@@ -13,12 +13,13 @@ from nextscale import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.notices import Notice
 from nextscale.infra.system.alive import show_life
-from nextscale.jobs.generate.generator import Ask, Generator, sample_seeds
-from nextscale.jobs.generate.output_files import images
+from nextscale.jobs.generate.generator import load_generator
 from nextscale.jobs.sample_data.scenes.draw import draw
 from nextscale.jobs.sample_data.scenes.truth import Clause, Truth
 from nextscale.jobs.sample_data.scenes.verify import verify
 from nextscale.jobs.sample_data.scenes.world import Scene, Shape
+from nextscale.model.inference.generator import Ask, sample_seeds
+from nextscale.model.inference.outputs import images
 from nextscale.pipelines.cli.generate import generate as command
 
 CIRCLE = Shape("circle", "red", "medium", 0.25, 0.5, 0.34)
@@ -50,7 +51,7 @@ def showing(found, *looks):
 @pytest.mark.integration
 def test_it_generates_and_edits_the_pixels_of_the_generator_that_releases_had(model):
     sampling, level = model.trained.sampling, model.trained.levels[model.trained.level]
-    old = Generator.load("builtin/transformer", "builtin/decoder", level, "builtin")
+    old = load_generator("builtin/transformer", "builtin/decoder", level, "builtin")
     wanted = old.sample("a red circle", sample_seeds(3, "a red circle", 1), sampling)
     assert pixels(model.generate("a  red circle ", seed=3)) == pixels(wanted)
     large = PAIR.resize((150, 150))
@@ -63,7 +64,7 @@ def test_a_repeated_prompt_gets_new_samples(model):
 
 
 def test_many_samples_come_in_several_batches(model, monkeypatch):
-    monkeypatch.setattr("nextscale.jobs.generate.model._BATCH", 2)
+    monkeypatch.setattr("nextscale.model.inference.model._BATCH", 2)
     told = []
     found = model.generate("a star", n=3, level="small", progress=lambda *at: told.append(at))
     assert len(set(pixels(found))) == 3

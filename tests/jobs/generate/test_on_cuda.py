@@ -15,11 +15,12 @@ from tests.model.pretend_cuda import pretend_cuda
 import nextscale
 from nextscale.infra.config.inference import Inference
 from nextscale.jobs.common.runtime.batch_runner import Runner
-from nextscale.jobs.evaluate.settings import Sampling
-from nextscale.jobs.generate.generator import Ask, Generator
-from nextscale.jobs.generate.output_files import images
+from nextscale.jobs.generate.generator import load_generator
 from nextscale.jobs.tokenize.extract.codes import Codes, PictureEncoder
 from nextscale.jobs.tokenize.extract.prepare import Picture
+from nextscale.model.inference.generator import Ask
+from nextscale.model.inference.outputs import images
+from nextscale.model.inference.settings import Sampling
 from nextscale.model.tokenizer import Correction, ImageTokenizer, TokenizerConfig
 
 (SCHEDULE,) = LEVEL.schedules()
@@ -34,7 +35,7 @@ def models(tmp_path_factory: pytest.TempPathFactory) -> tuple[str, str]:
 
 @pytest.mark.integration
 def test_an_edit_is_written_as_on_the_cpu(models: tuple[str, str]) -> None:
-    generator = Generator.load(*models, LEVEL, "builtin")
+    generator = load_generator(*models, LEVEL, "builtin")
     ask = Ask("a red star", (Image.linear_gradient("L").convert("RGB"),))
     ((expected,),) = generator.write(ask, [1], Sampling())
     with pretend_cuda():
@@ -50,7 +51,7 @@ def test_an_edit_is_written_as_on_the_cpu(models: tuple[str, str]) -> None:
 @pytest.mark.integration
 def test_models_are_loaded_onto_a_gpu_in_half_precision(models: tuple[str, str]) -> None:
     with pretend_cuda():
-        generator = Generator.load(*models, LEVEL, "builtin")
+        generator = load_generator(*models, LEVEL, "builtin")
         (written,) = generator.write(Ask("a star", mode="think", max_text=2), [1], Sampling())
     weight = generator.transformer.lm_head.weight
     assert (weight.device.type, weight.dtype) == ("cuda", torch.bfloat16)

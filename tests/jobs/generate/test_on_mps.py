@@ -11,8 +11,8 @@ from tests.autoencoders import save_autoencoder
 from tests.model.pretend_mps import pretend_mps
 
 import nextscale
-from nextscale.jobs.common.fingerprints.shipped_models import shipped_models
-from nextscale.jobs.common.models.resolve import require_export
+from nextscale.model.exports.resolve import require_export
+from nextscale.model.exports.shipped_models import shipped_models
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.tokenizer.autoencoder import config_for
 

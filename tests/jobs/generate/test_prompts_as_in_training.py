@@ -16,19 +16,20 @@ from tests.jobs.generate.serve.support import Together
 
 from nextscale.infra.outputs.document import Document, TextSegment
 from nextscale.jobs.common.formats.schemas import from_row
-from nextscale.jobs.common.formats.sequences import as_dialogue, to_parts
 from nextscale.jobs.common.models.load import load_tokenizer
-from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.curate.documents import picture_segment
 from nextscale.jobs.curate.understanding.behaviour import BEHAVIOUR
-from nextscale.jobs.generate.generator import Ask, Generator
-from nextscale.jobs.generate.inputs import read_image
-from nextscale.jobs.generate.model import Model
+from nextscale.jobs.generate.generator import load_generator
 from nextscale.jobs.generate.serve import engine
 from nextscale.jobs.generate.serve.api import create_api
 from nextscale.jobs.ingest.sources.settings import DialogueTableSource
 from nextscale.jobs.tokenize.extract.codes import PictureEncoder
 from nextscale.jobs.tokenize.extract.encode import Encoder
+from nextscale.model.exports.text_loading import load_text
+from nextscale.model.inference.generator import Ask, Generator
+from nextscale.model.inference.inputs import read_image
+from nextscale.model.inference.model import Model
+from nextscale.model.prompts.sequences import as_dialogue, to_parts
 from nextscale.model.tokenizer import Correction
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.model import NextScaleTransformer
@@ -139,7 +140,7 @@ class System:
         trained = replace(builtin, transformer=str(folder / "model"), text_tokenizer=str(folder / "text"))
         level = trained.levels[trained.level]
         self.model = Model(trained, "cpu")
-        self.generator = Generator.load(trained.transformer, trained.tokenizer, level, trained.text_tokenizer)
+        self.generator = load_generator(trained.transformer, trained.tokenizer, level, trained.text_tokenizer)
         self.client = TestClient(create_api(Together(engine.Engine(trained, 1, device="cpu"), 1)))
         pictures = PictureEncoder(tokenizer, Correction(probability=0), "cpu")
         self.encoder = Encoder(self.text, config.context_mode, pictures, level.schedules(), read_again=True)

@@ -23,10 +23,10 @@ from nextscale.infra.outputs.piece_ids import get_curated_id
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.formats.schemas import DocumentTokens, SegmentTokens, from_row
 from nextscale.jobs.common.models.settings import Model
-from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.pack.long_texts import TextCutter, cut_text, load_decoder
 from nextscale.jobs.pack.run import run
 from nextscale.jobs.pack.settings import Packing, PackSettings
+from nextscale.model.exports.text_loading import load_text
 
 TEXT = load_text("builtin")
 PARTS = ["a red kite", " ", ". ", "\n", "\n\n", "\r\n", "    x = f(y)", "风筝", "。", "🪁", "é", '?" ']

@@ -32,7 +32,6 @@ from nextscale.jobs.common.formats.schemas import (
 from nextscale.jobs.common.formats.token_readers import PackReader
 from nextscale.jobs.common.models.load import transformer_config
 from nextscale.jobs.common.models.settings import Model
-from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.pack import plan, regroup, steps, write
 from nextscale.jobs.pack.assign import pack_window
@@ -40,6 +39,7 @@ from nextscale.jobs.pack.packers import PACKERS, Limits
 from nextscale.jobs.pack.records import Columns, make_salt
 from nextscale.jobs.pack.run import run
 from nextscale.jobs.pack.settings import Packing, PackSettings, Portion, Rebalancing
+from nextscale.model.exports.text_loading import load_text
 from nextscale.model.tokenizer import TokenizerConfig
 from nextscale.model.transformer.sequence.cost import flops_per_pair, flops_per_position
 

@@ -24,7 +24,6 @@ from nextscale.infra.outputs.manifest import Manifest, read_table
 from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.common.training.loop import Task
 from nextscale.jobs.common.training.process_group import ALONE
-from nextscale.jobs.generate.generator import Generator, of_images
 from nextscale.jobs.reinforce.actors import Actors, publish
 from nextscale.jobs.reinforce.groups import Group, draw, order_of
 from nextscale.jobs.reinforce.policy import checksums, snapshot, start_generator, trained, with_weights
@@ -32,7 +31,8 @@ from nextscale.jobs.reinforce.prompts import Prompt
 from nextscale.jobs.reinforce.rollouts import Rollouts
 from nextscale.jobs.reinforce.settings import Reinforcement, ReinforceSettings
 from nextscale.jobs.sample_data.scenes.prompts import fixed_prompts
-from nextscale.jobs.tokenize.tokenizer.settings import Level
+from nextscale.model.inference.generator import Generator, of_images
+from nextscale.model.levels import Level
 from nextscale.model.transformer.generation.scoring import code_log_probabilities
 from nextscale.model.transformer.network.adapter import adapted
 from nextscale.model.transformer.sequence import layout

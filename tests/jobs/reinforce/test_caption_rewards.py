@@ -26,7 +26,6 @@ from nextscale.jobs.common.formats.curated_tars import tar_bytes
 from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.common.runtime.batch_runner import ON_CPU, Runner
 from nextscale.jobs.common.vlm.settings import SourceText
-from nextscale.jobs.generate.output_files import png_bytes
 from nextscale.jobs.reinforce.prompts import Prompt, read_prompts
 from nextscale.jobs.reinforce.reward_encoders import RewardEncoders
 from nextscale.jobs.reinforce.rewards import list_training_rewards, open_judge, score
@@ -38,6 +37,7 @@ from nextscale.jobs.reinforce.settings import (
     Reinforcement,
     ReinforceSettings,
 )
+from nextscale.model.inference.outputs import png_bytes
 
 SECTION = {"level": "tiny", "steps": 1, "learning_rate": 1}
 

@@ -24,9 +24,9 @@ from nextscale.infra.job import JobSpec, Resources
 from nextscale.infra.outputs.manifest import UNAVAILABLE, Counts, Manifest, read_table
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.models.settings import Model
-from nextscale.jobs.generate.generator import sample_seeds
 from nextscale.jobs.reinforce.compare import SCORES, measure_change, run
 from nextscale.jobs.reinforce.settings import COMPARISON, CompareSettings, Reinforcement, ReinforceSettings
+from nextscale.model.inference.generator import sample_seeds
 from nextscale.pipelines.api.build import RunResult
 from nextscale.pipelines.cli.formatting.summary_rewards import reward_lines
 

@@ -18,10 +18,10 @@ from nextscale.infra.outputs.manifest import Manifest, read_table
 from nextscale.jobs.common.models.load import load_transformer
 from nextscale.jobs.common.training.checkpoints.reading import continued_runs
 from nextscale.jobs.common.training.divergence import SPIKE, largest_norm
-from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.reinforce.rewards import TRIED, ServedJudge
 from nextscale.jobs.reinforce.settings import ServedReward
 from nextscale.jobs.sample_data.scenes.sample import make_sample
+from nextscale.model.inference.settings import Sampling
 
 pytestmark = pytest.mark.integration
 

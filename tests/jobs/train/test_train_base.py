@@ -14,7 +14,6 @@ from transformers import PreTrainedTokenizerFast
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.outputs.manifest import Output
-from nextscale.jobs.common.fingerprints.places import find_weights
 from nextscale.jobs.common.models.load import load_tokenizer, load_transformer
 from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.common.training.loop import task_of
@@ -22,6 +21,7 @@ from nextscale.jobs.common.training.process_group import ALONE
 from nextscale.jobs.common.training.reporting.publish import publish_folder
 from nextscale.jobs.train.run import train
 from nextscale.jobs.train.start import start_model
+from nextscale.model.exports.folders import find_weights
 from nextscale.model.tokenizer import ImageTokenizer
 
 BUILTIN = find_weights("builtin/")

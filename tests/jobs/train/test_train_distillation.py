@@ -10,9 +10,9 @@ from tests.pipelines.workspace.test_nextflow_recipe import IMAGES, SOURCES, fit
 
 from nextscale.jobs.common.models.load import load_language_model
 from nextscale.jobs.common.models.settings import Model
-from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.train.distillation import Teacher
 from nextscale.jobs.train.loader import Batch
+from nextscale.model.exports.text_loading import load_text
 from nextscale.model.scales import square
 from nextscale.model.transformer.sequence.layout import ImagePart, TextPart, pack
 

@@ -16,17 +16,18 @@ from tests.jobs.train.conftest import CODES, SCHEDULES, run_two
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.manifest import Output, read_table
-from nextscale.jobs.common.fingerprints.places import as_compared, find_weights
+from nextscale.jobs.common.fingerprints.places import as_compared
 from nextscale.jobs.common.models.configuration import with_experts_of
 from nextscale.jobs.common.models.load import load_transformer, transformer_config
 from nextscale.jobs.common.models.settings import Model
-from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.common.training.loop import task_of
 from nextscale.jobs.common.training.process_group import alone
 from nextscale.jobs.common.training.reporting.publish import METRICS, publish_folder
 from nextscale.jobs.train.run import train
 from nextscale.jobs.train.settings import TrainSettings
 from nextscale.jobs.train.start import export, start_stage
+from nextscale.model.exports.folders import find_weights
+from nextscale.model.exports.text_loading import load_text
 from nextscale.model.tokenizer import TokenizerConfig
 from nextscale.model.transformer.sequence.layout import ImagePart, TextPart, pack
 

@@ -11,9 +11,9 @@ import pytest
 import torch
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.formats.sequences import to_parts
 from nextscale.jobs.common.formats.token_readers import PackReader
 from nextscale.jobs.train.loader import PackLoader, PackOrder, drop_chance
+from nextscale.model.prompts.sequences import to_parts
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.sequence.layout import ImagePart, PackedBatch, TextPart
 

@@ -13,7 +13,6 @@ from tests.jobs.train.conftest import publish_small_model, write_packs
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.outputs.manifest import Output, read_table
-from nextscale.jobs.common.formats.sequences import to_parts
 from nextscale.jobs.common.formats.token_readers import PackReader
 from nextscale.jobs.common.models.load import load_transformer
 from nextscale.jobs.common.models.settings import Model
@@ -23,6 +22,7 @@ from nextscale.jobs.common.training.process_group import alone
 from nextscale.jobs.common.training.reporting.publish import METRICS, UNIT
 from nextscale.jobs.train.run import train
 from nextscale.jobs.train.start import export, overwrite, start_stage
+from nextscale.model.prompts.sequences import to_parts
 from nextscale.model.transformer.sequence.layout import pack
 
 LORA = {"lora": {"rank": 2, "alpha": 6}, "steps": 4, "learning_rate": 1e-2, "decay": 0}

@@ -13,7 +13,6 @@ from tests.jobs.train.test_train_lora import changed, trained, weights
 from nextscale.infra.errors import UserError
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.models.load import load_transformer
-from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.common.training.checkpoints.reading import read_checkpoint
 from nextscale.jobs.common.training.loop import task_of
 from nextscale.jobs.common.training.optimizers.engine import start_engine
@@ -23,6 +22,7 @@ from nextscale.jobs.plan.estimate.training_memory import count_transformer_param
 from nextscale.jobs.train import trainer
 from nextscale.jobs.train.run import run, train
 from nextscale.jobs.train.start import export
+from nextscale.model.exports.text_loading import load_text
 from nextscale.model.text import list_marker_ids
 from nextscale.model.transformer.sequence.layout import ImagePart, TextPart, pack
 

@@ -16,12 +16,12 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
 from nextscale.jobs.common.models.load import transformer_config
 from nextscale.jobs.common.models.settings import Model
-from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.common.training.loop import task_of
 from nextscale.jobs.common.training.process_group import alone
 from nextscale.jobs.train.run import train
 from nextscale.jobs.train.settings import TrainSettings
 from nextscale.jobs.train.start import start_model
+from nextscale.model.exports.text_loading import load_text
 from nextscale.model.text import BUILTIN_FILE, END_TOKEN, load_text_tokenizer
 from nextscale.model.tokenizer import TokenizerConfig
 from nextscale.model.transformer.sequence.layout import TextPart, pack

@@ -8,10 +8,10 @@ from transformers import AutoModelForCausalLM, AutoModelForImageTextToText
 from bench.training import float16
 from nextscale.jobs.common.models.load import load_tokenizer, new_transformer
 from nextscale.jobs.common.models.settings import Model
-from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.common.training.loop import task_of
 from nextscale.jobs.common.training.process_group import alone
 from nextscale.jobs.train.run import train
+from nextscale.model.exports.text_loading import load_text
 from nextscale.model.pretrained import load_published
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.sequence.layout import TextPart, pack

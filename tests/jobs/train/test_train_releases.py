@@ -28,7 +28,7 @@ from nextscale.jobs.common.formats.schemas import (
     to_row,
     with_metadata,
 )
-from nextscale.jobs.common.models.load import load_transformer, require_match
+from nextscale.jobs.common.models.load import load_transformer
 from nextscale.jobs.common.training.checkpoints.manager import Checkpoints
 from nextscale.jobs.common.training.checkpoints.reading import finished_steps, read_checkpoint
 from nextscale.jobs.common.training.loop import shared_checkpoints, sharing_task, task_of
@@ -39,6 +39,7 @@ from nextscale.jobs.common.training.reporting.publish import publish_folder
 from nextscale.jobs.train.run import train
 from nextscale.jobs.train.settings import Stage
 from nextscale.jobs.train.start import export, start_model
+from nextscale.model.exports.loading import require_match
 from nextscale.model.scales import square
 from nextscale.model.text import load_text_tokenizer
 from nextscale.model.transformer.config import TransformerConfig

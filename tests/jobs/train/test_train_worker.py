@@ -15,7 +15,6 @@ from tests.jobs.train.conftest import write_packs
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.manifest import Output, read_table
-from nextscale.jobs.common.formats.sequences import to_parts
 from nextscale.jobs.common.formats.token_readers import PackReader
 from nextscale.jobs.common.training import divergence
 from nextscale.jobs.common.training.checkpoints.reading import read_checkpoint
@@ -25,6 +24,7 @@ from nextscale.jobs.common.training.reporting.publish import UNIT
 from nextscale.jobs.train.run import train
 from nextscale.jobs.train.settings import Change, TrainSettings
 from nextscale.jobs.train.start import start_model
+from nextscale.model.prompts.sequences import to_parts
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.sequence.layout import pack
 

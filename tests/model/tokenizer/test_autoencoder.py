@@ -13,7 +13,7 @@ from tests.published import SD_VAE
 from nextscale.jobs.common.encoders.int8 import probe_images
 from nextscale.jobs.common.media.images import fit
 from nextscale.jobs.common.media.tensors import to_tensor
-from nextscale.jobs.tokenize.tokenizer.garbling import is_garbled
+from nextscale.model.inference.garbling import is_garbled
 from nextscale.model.scales import square, table14
 from nextscale.model.tokenizer import Correction, ImageTokenizer
 from nextscale.model.tokenizer.autoencoder import config_for, load_networks

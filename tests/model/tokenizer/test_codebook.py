@@ -10,8 +10,8 @@ import torch
 from PIL import Image
 from torch import Tensor
 
-from nextscale.jobs.common.media.tensors import to_floats
 from nextscale.jobs.sample_data.scenes.sample import make_sample
+from nextscale.model.images.tensors import to_floats
 from nextscale.model.scales import ScaleSchedule, square
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.tokenizer.codebook import code_use, initialize_codebook, revive_dead_codes, sample

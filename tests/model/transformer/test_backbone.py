@@ -25,7 +25,7 @@ from transformers import (
     Qwen2ForCausalLM,
 )
 
-from nextscale.jobs.common.fingerprints.places import find_weights
+from nextscale.model.exports.folders import find_weights
 from nextscale.model.flops import level_schedule
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.generation.writer import Request

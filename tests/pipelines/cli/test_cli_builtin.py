@@ -11,12 +11,13 @@ from subprocess import CompletedProcess
 import pytest
 from PIL import Image
 
-from nextscale.jobs.common.fingerprints.places import find_weights
-from nextscale.jobs.common.models.exported import read_exported
-from nextscale.jobs.common.models.resolve import find_exported
-from nextscale.jobs.generate.generator import Generator
+from nextscale.jobs.generate.generator import load_generator
 from nextscale.jobs.sample_data.scenes.prompts import Prompt, random_prompts
 from nextscale.jobs.sample_data.scenes.verify import verify
+from nextscale.model.exports.exported import read_exported
+from nextscale.model.exports.folders import find_weights
+from nextscale.model.exports.resolve import find_exported
+from nextscale.model.inference.generator import Generator
 
 pytestmark = pytest.mark.integration
 
@@ -80,7 +81,7 @@ def generator() -> Generator:
     """The model, ready to draw."""
     settings = read_exported(find_exported("builtin"))
     level = settings.levels[settings.level]
-    return Generator.load("builtin/transformer", "builtin/decoder", level, settings.text_tokenizer)
+    return load_generator("builtin/transformer", "builtin/decoder", level, settings.text_tokenizer)
 
 
 def test_it_draws_what_one_asks(generator: Generator) -> None:

@@ -8,8 +8,8 @@ import pytest
 from PIL import Image, ImageDraw
 from tests.unfitted import begin
 
-from nextscale.jobs.common.fingerprints.places import find_weights
-from nextscale.jobs.common.models.exported import read_exported
+from nextscale.model.exports.exported import read_exported
+from nextscale.model.exports.folders import find_weights
 from nextscale.pipelines.cli.export import export
 from nextscale.pipelines.cli.generate import generate
 from nextscale.pipelines.cli.run import run

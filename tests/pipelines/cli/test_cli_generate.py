@@ -9,8 +9,9 @@ import pytest
 from rich.console import Console
 from tests.jobs.support import LEVEL, publish_tokenizer, publish_transformer
 
-from nextscale.jobs.evaluate.settings import Sampling
-from nextscale.jobs.generate.generator import Ask, generate
+from nextscale.jobs.generate.generator import generate
+from nextscale.model.inference.generator import Ask
+from nextscale.model.inference.settings import Sampling
 from nextscale.pipelines.api.views import View
 from nextscale.pipelines.api.views.bars import BarView
 from nextscale.pipelines.api.views.lines import LineView

@@ -11,8 +11,8 @@ from PIL import Image
 from tests.jobs.support import iter_documents
 
 from nextscale.infra.outputs.document import format_id
-from nextscale.jobs.common.fingerprints.places import find_weights
 from nextscale.jobs.common.models.load import load_transformer
+from nextscale.model.exports.folders import find_weights
 from nextscale.pipelines.pages.app import create_app, open_site
 from nextscale.pipelines.workspace.home import resume
 

@@ -13,9 +13,9 @@ from typer.exceptions import TyperException
 
 import nextscale
 from nextscale.infra.errors import UserError
-from nextscale.jobs.evaluate.settings import Sampling
-from nextscale.jobs.generate.generator import of_images
 from nextscale.jobs.generate.serve.bodies import Chat, Drawing, Editing
+from nextscale.model.inference.generator import of_images
+from nextscale.model.inference.settings import Sampling
 from nextscale.model.transformer.generation.sampling_options import DEFAULTS, OPTIONS, TYPES, SamplingOptions
 from nextscale.pipelines.cli.main import app
 from nextscale.pipelines.project import load_recipe
@@ -41,7 +41,7 @@ def interfaces(model, monkeypatch, tmp_path):
     def stop(task, *_):
         raise PreparedError(task)
 
-    monkeypatch.setattr("nextscale.jobs.generate.task.Task.run", stop)
+    monkeypatch.setattr("nextscale.model.inference.task.Task.run", stop)
     monkeypatch.setattr(nextscale, "load", lambda *_, **__: model)
 
     def sampling_of(call):

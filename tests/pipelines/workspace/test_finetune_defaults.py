@@ -6,7 +6,7 @@ import shutil
 import pytest
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.fingerprints.shipped_models import shipped_models
+from nextscale.model.exports.shipped_models import shipped_models
 from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 
 

@@ -11,7 +11,7 @@ from nextscale.assets.execution.cpu_check import check_cpu_precision
 from nextscale.infra.hardware import precision
 from nextscale.infra.notices import Notice
 from nextscale.infra.outputs.manifest import read_manifest
-from nextscale.jobs.generate.device import choose_dtype
+from nextscale.model.inference.device import choose_dtype
 from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 
 AMX, ZEN_4, SKYLAKE = "avx512f amx_bf16 avx512_bf16", "avx512f avx512_bf16", "avx512f avx512bw"

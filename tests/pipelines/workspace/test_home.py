@@ -16,10 +16,7 @@ from nextscale.assets.home.locate import current_drops
 from nextscale.infra.config.yaml_model import load_yaml_model
 from nextscale.infra.errors import UserError
 from nextscale.infra.files.storage import list_files, publish_bytes, read_bytes
-from nextscale.jobs.common.fingerprints.places import content_of
-from nextscale.jobs.common.models.exported import read_exported
 from nextscale.jobs.common.models.exporting import write_exported
-from nextscale.jobs.common.models.resolve import find_exported
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.ingest.sources.discover import discover
 from nextscale.jobs.ingest.sources.settings import (
@@ -32,6 +29,9 @@ from nextscale.jobs.ingest.sources.settings import (
     OneUnderstanding,
     Sources,
 )
+from nextscale.model.exports.exported import read_exported
+from nextscale.model.exports.folders import content_of
+from nextscale.model.exports.resolve import find_exported
 from nextscale.pipelines.workspace.home import Workspace, resume
 from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 

@@ -11,8 +11,8 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.lazy import LazyMapping
 from nextscale.infra.outputs.manifest import Output
-from nextscale.jobs.common.models.stored import StoredTensors
 from nextscale.jobs.common.training.reporting.publish import UNIT
+from nextscale.model.exports.stored import StoredTensors
 from nextscale.model.transformer.network.lora import (
     SCALE,
     adapted_weights,

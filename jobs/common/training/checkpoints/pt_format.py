@@ -28,7 +28,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.lazy import LazyMapping
 from nextscale.infra.outputs.manifest import read_table
-from nextscale.jobs.common.models.load import model_folder
+from nextscale.jobs.common.models.output_folders import model_folder
 from nextscale.jobs.common.training.checkpoints.files import PT_MARKER
 from nextscale.jobs.common.training.process_group import SharedError, World
 from nextscale.model.meta_init import init_on_meta

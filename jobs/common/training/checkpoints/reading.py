@@ -17,7 +17,6 @@ from nextscale.infra.files import storage
 from nextscale.infra.lazy import LazyMapping
 from nextscale.infra.outputs.formats import NewerFormatError
 from nextscale.infra.outputs.manifest import read_table
-from nextscale.jobs.common.models.stored import read_many
 from nextscale.jobs.common.training.checkpoints.files import (
     PT_MARKER,
     Receipt,
@@ -35,6 +34,7 @@ from nextscale.jobs.common.training.checkpoints.tensor_shards import (
 from nextscale.jobs.common.training.process_group import ALONE, SharedError, World
 from nextscale.jobs.common.training.reporting.publish import METRICS, to_rows
 from nextscale.jobs.common.training.reporting.run_files import measurements
+from nextscale.model.exports.stored import read_many
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.network.lora import is_lora
 

@@ -20,7 +20,7 @@ from safetensors.torch import save
 from torch import Tensor
 
 from nextscale.infra.lazy import LazyMapping
-from nextscale.jobs.common.models.stored import read_header, read_many, read_tensor
+from nextscale.model.exports.stored import read_header, read_many, read_tensor
 
 _KEY = "shards"
 

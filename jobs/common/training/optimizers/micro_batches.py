@@ -14,9 +14,9 @@ from typing import Any
 
 import torch
 
-from nextscale.jobs.common.runtime.batch_runner import count_free_bytes
 from nextscale.jobs.common.training.precision import how_to_compute
 from nextscale.jobs.common.training.process_group import World
+from nextscale.model.devices import count_free_bytes
 from nextscale.model.transformer.model import NextScaleTransformer
 from nextscale.model.transformer.network.kernels import is_compiler_on
 from nextscale.model.transformer.sequence.joining import join_packs, split_report

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 from PIL import Image
 
-from nextscale.jobs.common.media.encoding import encode_image
+from nextscale.model.images.encoding import encode_image
 
 _QUALITY = 95
 

@@ -14,9 +14,10 @@ from PIL import Image
 from nextscale.infra.outputs.document import Document, ImageSegment, TextSegment
 from nextscale.infra.outputs.splits import SPLIT
 from nextscale.jobs.common.formats.curated_tars import iter_unit
-from nextscale.jobs.common.media.images import DecodeError, decode, decode_rgba, picture_format
+from nextscale.jobs.common.media.images import DecodeError, decode, picture_format
 from nextscale.jobs.curate.edit.operations.names import Name, name_of
 from nextscale.jobs.curate.oracle import oracle
+from nextscale.model.images.decoding import decode_rgba
 
 Kind = Literal["scene", "cutout", "picture"]
 

@@ -22,7 +22,6 @@ from nextscale.infra.outputs.manifest import Manifest, Output, Receipt
 from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.encoders.memory import worker_bytes
 from nextscale.jobs.common.media.images import decode_covering
-from nextscale.jobs.common.models.errors import blame_setting
 from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.common.runtime.decoding import LazyImage
 from nextscale.jobs.common.runtime.earlier import Earlier, earlier_rows
@@ -43,6 +42,7 @@ from nextscale.jobs.curate.t2i.main_subject.attention import SETTING, Square, Su
 from nextscale.jobs.curate.t2i.main_subject.columns import EMBEDDING, MEASURES, PROMINENCE, SCHEMA, SUFFIX
 from nextscale.jobs.curate.t2i.settings import LocateSettings
 from nextscale.jobs.ingest.sources.shards import read_shards
+from nextscale.model.exports.errors import blame_setting
 
 BLAMED = (SETTING, "Use a DINOv2, such as facebook/dinov2-small")
 """The recipe key and the advice to show in the error message if the DINOv2 model cannot be loaded."""

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from functools import lru_cache
 
-from nextscale.jobs.common.media.encoding import encode_image
 from nextscale.jobs.common.media.images import DecodeError, decode
+from nextscale.model.images.encoding import encode_image
 
 
 @lru_cache(maxsize=1)

@@ -13,17 +13,18 @@ from tests.unfitted import draft
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
 from nextscale.infra.outputs.manifest import Output
-from nextscale.jobs.common.fingerprints import shipped_models
-from nextscale.jobs.common.fingerprints.places import content_of, find_weights, is_own_path
-from nextscale.jobs.common.models.exported import read_exported
+from nextscale.jobs.common.fingerprints.places import is_own_path
 from nextscale.jobs.common.models.exporting import write_exported
 from nextscale.jobs.common.models.load import load_tokenizer, load_transformer
-from nextscale.jobs.common.models.resolve import exported_with, find_exported
-from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.generate.serve.deployment import Replica
 from nextscale.jobs.generate.serve.order import Order
 from nextscale.jobs.generate.serve.settings import Serving
 from nextscale.jobs.tokenize.tokenizer.pretrained import config_of
+from nextscale.model.exports import shipped_models
+from nextscale.model.exports.exported import read_exported
+from nextscale.model.exports.folders import content_of, find_weights
+from nextscale.model.exports.resolve import exported_with, find_exported
+from nextscale.model.exports.text_loading import load_text
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.pipelines.cli.models import models
 from nextscale.pipelines.workspace.models import resolve

@@ -12,13 +12,13 @@ from transformers import AutoTokenizer, LlamaConfig, LlamaForCausalLM, PreTraine
 
 from nextscale.infra.outputs.document import TextSegment
 from nextscale.jobs.common.formats.schemas import DocumentTokens, SegmentTokens
-from nextscale.jobs.common.formats.sequences import as_dialogue, to_parts, tokenize_segments
 from nextscale.jobs.common.models.load import load_tokenizer, new_transformer
 from nextscale.jobs.common.models.settings import Model
-from nextscale.jobs.common.models.text_loading import load_text
-from nextscale.jobs.generate.generator import Generator
 from nextscale.jobs.generate.serve.conversation import DecodedMessage, to_training_format
+from nextscale.model.exports.text_loading import load_text
 from nextscale.model.hub import local_folder
+from nextscale.model.inference.generator import Generator
+from nextscale.model.prompts.sequences import as_dialogue, to_parts, tokenize_segments
 from nextscale.model.text import BUILTIN_FILE, begin_id_of, save_text_tokenizer
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.model import NextScaleTransformer

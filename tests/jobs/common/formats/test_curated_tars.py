@@ -27,7 +27,8 @@ from nextscale.jobs.common.formats.tar_index import (
     unpack_files,
 )
 from nextscale.jobs.common.formats.tar_reader import CuratedTar, StoredImages
-from nextscale.jobs.common.media.images import MAX_PIXELS, DecodeError
+from nextscale.jobs.common.media.images import DecodeError
+from nextscale.model.images.decoding import MAX_PIXELS
 
 
 def pair(number: int) -> tuple[Document, Media]:

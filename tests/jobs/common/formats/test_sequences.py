@@ -18,16 +18,16 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.manifest import read_manifest, read_table
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.formats.schemas import DocumentTokens, SegmentTokens
-from nextscale.jobs.common.formats.sequences import as_dialogue, to_parts
 from nextscale.jobs.common.formats.token_readers import PackReader
 from nextscale.jobs.common.models.load import tokenizer_config, transformer_config
 from nextscale.jobs.common.models.settings import Model
-from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.ingest.sources.settings import LlavaOneVisionSource
 from nextscale.jobs.pack.run import run as pack
 from nextscale.jobs.pack.settings import Packing, PackSettings
 from nextscale.jobs.tokenize.extract.run import run as extract
 from nextscale.jobs.tokenize.extract.settings import SelfCorrection, Tokens, TokensSettings
+from nextscale.model.exports.text_loading import load_text
+from nextscale.model.prompts.sequences import as_dialogue, to_parts
 from nextscale.model.text import Markers
 from nextscale.model.transformer.sequence.layout import IGNORED, PackedBatch, position_count
 from nextscale.model.transformer.sequence.layout import pack as lay_out

@@ -12,11 +12,11 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import Manifest, Output, Receipt
 from nextscale.jobs.common.encoders.encoder import TrainedOn, load_encoder
-from nextscale.jobs.common.fingerprints.places import find_weights
-from nextscale.jobs.common.models.exported import read_exported
 from nextscale.jobs.common.models.load import load_tokenizer, load_transformer, tokenizer_config
 from nextscale.jobs.ingest.fetch.rounds import Pointer, read_pointer
 from nextscale.jobs.tokenize.tokenizer.folder import load_folder
+from nextscale.model.exports.exported import read_exported
+from nextscale.model.exports.folders import find_weights
 from nextscale.model.tokenizer import TokenizerConfig
 from nextscale.model.transformer.config import TransformerConfig
 

@@ -8,14 +8,15 @@ import numpy as np
 import pytest
 from PIL import Image, ImageCms
 
-from nextscale.jobs.common.media.colours import (
+from nextscale.jobs.common.media.images import decode, decode_reduced
+from nextscale.model.images.colours import (
     ADOBE_RGB_CURVE,
     ADOBE_RGB_PRIMARIES,
     SRGB_CURVE,
     SRGB_PRIMARIES,
     display_profile,
 )
-from nextscale.jobs.common.media.images import decode, decode_reduced, decode_rgba
+from nextscale.model.images.decoding import decode_rgba
 
 ADOBE_RGB = display_profile(ADOBE_RGB_PRIMARIES, ADOBE_RGB_CURVE)
 DISPLAY_P3 = display_profile((0.3127, 0.3290, 0.68, 0.32, 0.265, 0.69, 0.15, 0.06), SRGB_CURVE)

@@ -4,8 +4,9 @@ import numpy as np
 import pytest
 from PIL import Image, ImageOps
 
-from nextscale.jobs.common.media.images import fit, fit_to
-from nextscale.jobs.tokenize.tokenizer.settings import Level
+from nextscale.jobs.common.media.images import fit
+from nextscale.model.images.resizing import fit_to
+from nextscale.model.levels import Level
 
 (PADDED,), (CROPPED,) = (Level(schedule=[1, 4], cell=8, pad=pad).schedules() for pad in (True, False))
 

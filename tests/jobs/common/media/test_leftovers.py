@@ -7,11 +7,11 @@ import numpy as np
 import pytest
 from PIL import Image
 
-from nextscale.jobs.common.media.colours import ADOBE_RGB_CURVE, ADOBE_RGB_PRIMARIES, display_profile
-from nextscale.jobs.common.media.encoding import encode_image
 from nextscale.jobs.common.media.images import decode
 from nextscale.jobs.common.media.leftovers import has_leftovers
 from nextscale.jobs.common.media.portable import make_portable
+from nextscale.model.images.colours import ADOBE_RGB_CURVE, ADOBE_RGB_PRIMARIES, display_profile
+from nextscale.model.images.encoding import encode_image
 
 SECRET = b"Private Name"
 IMAGE = Image.merge("RGB", [Image.linear_gradient("L").rotate(turn) for turn in (0, 90, 0)]).resize((48, 32))

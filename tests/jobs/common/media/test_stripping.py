@@ -8,10 +8,11 @@ import pytest
 from PIL import Image, ImageOps, PngImagePlugin
 from tests.jobs.common.media.test_leftovers import FILES, IMAGE, JPEG, SECRET, insert, png_chunk, segment
 
-from nextscale.jobs.common.media.colours import ADOBE_RGB_CURVE, ADOBE_RGB_PRIMARIES, display_profile
-from nextscale.jobs.common.media.encoding import encode_image
-from nextscale.jobs.common.media.images import decode, decode_rgba
+from nextscale.jobs.common.media.images import decode
 from nextscale.jobs.common.media.portable import make_portable
+from nextscale.model.images.colours import ADOBE_RGB_CURVE, ADOBE_RGB_PRIMARIES, display_profile
+from nextscale.model.images.decoding import decode_rgba
+from nextscale.model.images.encoding import encode_image
 
 PROFILE = display_profile(ADOBE_RGB_PRIMARIES, ADOBE_RGB_CURVE)
 CREDITS = {315: "A. Painter", 33432: "CC BY 4.0"}

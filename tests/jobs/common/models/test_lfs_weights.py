@@ -6,8 +6,8 @@ from transformers import Siglip2Config, Siglip2Model
 from nextscale.infra.errors import UserError
 from nextscale.jobs.common.models.load import load_tokenizer
 from nextscale.jobs.common.models.state_dicts import load_weights
-from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.curate.pictures.aesthetic import load_predictor
+from nextscale.model.exports.text_loading import load_text
 from nextscale.model.pretrained import load_published
 from nextscale.model.tokenizer.config import TokenizerConfig
 from nextscale.model.tokenizer.conversion import read_checkpoint

@@ -16,17 +16,17 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.manifest import Output
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.common.models.exported import read_exported
 from nextscale.jobs.common.models.exporting import write_exported
 from nextscale.jobs.common.models.load import load_transformer, new_transformer
-from nextscale.jobs.common.models.lora_export import reduce_to_lora
-from nextscale.jobs.common.models.resolve import exported_with, find_exported
 from nextscale.jobs.common.models.settings import Model
-from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.common.training.reporting.publish import publish_folder
 from nextscale.jobs.tokenize.tokenizer import pretrained
 from nextscale.jobs.tokenize.tokenizer.pretrained_names import ImportSettings
 from nextscale.jobs.train.base_model import find_base
+from nextscale.model.exports.exported import read_exported
+from nextscale.model.exports.lora_export import reduce_to_lora
+from nextscale.model.exports.resolve import exported_with, find_exported
+from nextscale.model.exports.text_loading import load_text
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.transformer.config import TransformerConfig
 from nextscale.model.transformer.loading.backbone import backbone_config, load_backbone

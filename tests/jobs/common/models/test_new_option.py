@@ -14,7 +14,7 @@ from nextscale.jobs.common.fingerprints.places import as_compared
 from nextscale.jobs.common.models.configuration import reconfigure_transformer
 from nextscale.jobs.common.models.load import load_tokenizer, load_transformer, transformer_config
 from nextscale.jobs.common.models.settings import Model
-from nextscale.jobs.common.models.text_loading import load_text
+from nextscale.model.exports.text_loading import load_text
 from nextscale.model.transformer import config
 from nextscale.pipelines.workspace.recipes.reading import read_recipe
 

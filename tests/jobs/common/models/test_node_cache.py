@@ -17,7 +17,7 @@ from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.infra.system import alive
 from nextscale.jobs.common.models import node_cache
-from nextscale.jobs.common.models.load import model_folder
+from nextscale.jobs.common.models.output_folders import model_folder
 
 pytestmark = pytest.mark.integration
 

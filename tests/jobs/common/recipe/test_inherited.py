@@ -8,8 +8,8 @@ from tests.unfitted import begin, draft
 
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.fingerprints.places import find_weights
-from nextscale.jobs.common.models.exported import read_exported
+from nextscale.model.exports.exported import read_exported
+from nextscale.model.exports.folders import find_weights
 from nextscale.pipelines.cli.plan import plan
 from nextscale.pipelines.cli.run import run
 from nextscale.pipelines.workspace.home import resume

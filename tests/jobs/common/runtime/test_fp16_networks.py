@@ -11,8 +11,8 @@ from torch import nn
 
 from nextscale.infra.config.inference import Inference
 from nextscale.jobs.common.runtime.batch_runner import Runner
-from nextscale.jobs.common.runtime.fp16_networks import is_safe_in_fp16
 from nextscale.jobs.tokenize.tokenizer.latents import cache_latents
+from nextscale.model.inference.fp16_networks import is_safe_in_fp16
 from nextscale.model.scales import square
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.tokenizer.autoencoder import NotFiniteError, config_for

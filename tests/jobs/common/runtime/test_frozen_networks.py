@@ -10,9 +10,9 @@ from torch import nn
 from nextscale.infra.config.inference import Inference
 from nextscale.infra.errors import UserError
 from nextscale.jobs.common.media.tensors import computing_on
-from nextscale.jobs.common.models.load import explain_not_finite
 from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.tokenize.tokenizer.latents import cache_latents
+from nextscale.model.exports.loading import explain_not_finite
 from nextscale.model.scales import square
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.tokenizer.autoencoder import config_for

@@ -16,7 +16,6 @@ from matplotlib.cbook import get_sample_data
 from PIL import Image, ImageChops, ImageDraw, ImageEnhance, ImageFilter, ImageOps
 
 from nextscale.assets.graph import job_assets
-from nextscale.jobs.common.media.encoding import encode_image
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.edit.match import decide
 from nextscale.jobs.curate.edit.measured import MEASURED, measured_verdict
@@ -29,6 +28,7 @@ from nextscale.jobs.ingest.sources import EditRecord
 from nextscale.jobs.ingest.sources.settings import PairsSource
 from nextscale.jobs.ingest.sources.shards import Shard
 from nextscale.jobs.sample_data.scenes.edits import sample_edit
+from nextscale.model.images.encoding import encode_image
 from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 from nextscale.pipelines.workspace.recipes.reading import read_recipe
 

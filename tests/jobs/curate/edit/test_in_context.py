@@ -25,7 +25,8 @@ from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.documents import drawing_document
 from nextscale.jobs.curate.edit import in_context
 from nextscale.jobs.evaluate import in_context as evaluation
-from nextscale.jobs.evaluate.settings import InContextSettings, Sampling
+from nextscale.jobs.evaluate.settings import InContextSettings
+from nextscale.model.inference.settings import Sampling
 from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 from nextscale.pipelines.workspace.recipes.reading import read_recipe
 

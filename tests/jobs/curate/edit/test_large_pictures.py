@@ -13,13 +13,13 @@ from nextscale.infra.outputs.document import Document, ImageSegment, TextSegment
 from nextscale.infra.outputs.manifest import Output
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.formats.curated_tars import tar_bytes
-from nextscale.jobs.common.media.images import MAX_PIXELS
 from nextscale.jobs.common.vlm.answers import EditVerdict
 from nextscale.jobs.common.vlm.question import Question
 from nextscale.jobs.common.vlm.request import prepare
 from nextscale.jobs.common.vlm.settings import OpenAiEndpoint
 from nextscale.jobs.curate.edit.quotas import Quota
 from nextscale.jobs.curate.edit.show import show_mixed
+from nextscale.model.images.decoding import MAX_PIXELS
 
 SIDE = 10_001
 

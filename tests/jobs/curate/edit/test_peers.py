@@ -5,7 +5,6 @@ from random import Random
 import pyarrow as pa
 from PIL import Image, ImageChops, ImageDraw, ImageFilter, ImageOps
 
-from nextscale.jobs.common.media.encoding import encode_image
 from nextscale.jobs.curate.edit.changes import explain_excess_change, explain_missing_change
 from nextscale.jobs.curate.edit.peers import add_peer_columns
 from nextscale.jobs.curate.edit.score import COMPARISON_FIELDS, SCORES_SCHEMA, score_row
@@ -13,6 +12,7 @@ from nextscale.jobs.curate.edit.settings import EditLimits
 from nextscale.jobs.curate.edit.tasks import mentions_detail, task_by_words
 from nextscale.jobs.ingest.sources import EditRecord
 from nextscale.jobs.ingest.sources.shards import Shard
+from nextscale.model.images.encoding import encode_image
 
 
 def make_photo(seed):

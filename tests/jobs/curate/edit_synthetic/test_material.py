@@ -11,12 +11,13 @@ from curated_pictures import curated, cutout, cutouts, encode, photo, picture, p
 from PIL import Image
 
 from nextscale.infra.outputs.manifest import Output, read_table
-from nextscale.jobs.common.media.images import DecodeError, decode, decode_rgba
+from nextscale.jobs.common.media.images import DecodeError, decode
 from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.curate.edit.operations.material import Material, read_materials
 from nextscale.jobs.curate.edit.synthetic import make_unit
 from nextscale.jobs.sample_data.scenes import first_generator
 from nextscale.jobs.sample_data.scenes.world import sample_scene
+from nextscale.model.images.decoding import decode_rgba
 
 
 def kind_of(folder: Path, pair: tuple) -> Material:

@@ -11,8 +11,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from PIL import Image
 
+from nextscale.infra.words import normalise
 from nextscale.jobs.common.media.images import DecodeError
-from nextscale.jobs.curate.captions import normalise
 from nextscale.jobs.curate.subject.confirm import plan_units
 from nextscale.jobs.curate.subject.documents import instruction
 from nextscale.jobs.curate.subject.own import SubjectWords, Told, own_verdict, sees

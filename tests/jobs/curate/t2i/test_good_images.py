@@ -10,7 +10,6 @@ from curate.t2i.clean import jpeg, texture
 from PIL import Image, ImageDraw, ImageOps, PngImagePlugin
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.media.colours import ADOBE_RGB_CURVE, ADOBE_RGB_PRIMARIES, display_profile
 from nextscale.jobs.common.media.images import decode
 from nextscale.jobs.common.media.portable import make_portable
 from nextscale.jobs.curate.pictures.decisions import decide
@@ -21,6 +20,7 @@ from nextscale.jobs.curate.scores.language import Identifier
 from nextscale.jobs.curate.scores.licence_settings import normalise_licence
 from nextscale.jobs.generate.prompt_files import read_prompt_file
 from nextscale.jobs.ingest.sources import Record
+from nextscale.model.images.colours import ADOBE_RGB_CURVE, ADOBE_RGB_PRIMARIES, display_profile
 
 
 def photo(width=240, height=180):

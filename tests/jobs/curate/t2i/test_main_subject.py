@@ -27,7 +27,7 @@ from nextscale.jobs.curate.t2i.main_subject.crop import crop_original
 from nextscale.jobs.curate.t2i.main_subject.typical import MIN_PROMINENCE, measure_typicality, split_quota
 from nextscale.jobs.curate.t2i.settings import T2ICuration
 from nextscale.jobs.tokenize.tokenizer.dataset import find_pictures
-from nextscale.jobs.tokenize.tokenizer.settings import Level
+from nextscale.model.levels import Level
 
 
 def attend_to_disc(row, column, radius, shape=(12, 18)):

@@ -20,7 +20,7 @@ from text_curation import Curation
 
 from nextscale.infra.job import JobSpec
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.common.media.words import fold, fold_each, words
+from nextscale.infra.words import fold, fold_each, words
 from nextscale.jobs.curate import stages
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.text import score

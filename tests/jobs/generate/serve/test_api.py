@@ -25,16 +25,17 @@ from tests.waiting import DEADLINE_SECONDS, JOB_DEADLINE_SECONDS, wait_until
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.system.web import MAX_BODY_BYTES
-from nextscale.jobs.generate.generator import Generator, sample_seeds
+from nextscale.jobs.generate.generator import load_generator
 from nextscale.jobs.generate.serve.engine import Engine
 from nextscale.jobs.generate.serve.order import Order, Picture
+from nextscale.model.inference.generator import sample_seeds
 
 SCALES = 6
 
 
 def test_it_draws_what_the_command_draws_and_says_how(circle: bytes, engine: Engine) -> None:
     model = engine.trained
-    generator = Generator.load(model.transformer, model.tokenizer, model.levels[model.level], "builtin")
+    generator = load_generator(model.transformer, model.tokenizer, model.levels[model.level], "builtin")
     (expected,) = generator.sample(PROMPT, sample_seeds(3, PROMPT, 1), model.sampling)
     drawn = Image.open(io.BytesIO(circle))
     assert drawn.tobytes() == expected.tobytes()

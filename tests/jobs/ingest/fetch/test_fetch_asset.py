@@ -37,8 +37,8 @@ from nextscale.jobs.ingest.sources.settings import (
     Sources,
     without_fetch,
 )
-from nextscale.jobs.tokenize.extract.settings import FrameLevel
 from nextscale.jobs.tokenize.tokenizer.settings import Tokenizer, TokenizerStage
+from nextscale.model.levels import FrameLevel
 
 URLS = ReLaionSource(uri="/lists")
 FILES = FolderSource(uri="/files")

@@ -30,8 +30,8 @@ from nextscale.jobs.ingest.sources.settings import (
     WebDatasetSource,
 )
 from nextscale.jobs.ingest.sources.shards import read_shards
-from nextscale.jobs.tokenize.extract.settings import FrameLevel
 from nextscale.jobs.tokenize.tokenizer.settings import Tokenizer, TokenizerStage
+from nextscale.model.levels import FrameLevel
 
 
 def recipe(source: Source) -> Recipe:

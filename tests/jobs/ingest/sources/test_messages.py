@@ -15,8 +15,6 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.files.storage import file_info
 from nextscale.infra.outputs.document import Document
 from nextscale.jobs.common.formats.schemas import from_row
-from nextscale.jobs.common.formats.sequences import as_dialogue
-from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.text.behaviour import BEHAVIOUR
 from nextscale.jobs.ingest.sources import Turn
@@ -26,7 +24,9 @@ from nextscale.jobs.ingest.sources.read import read_texts
 from nextscale.jobs.ingest.sources.settings import MessagesSource, Mix, TextJsonlSource
 from nextscale.jobs.ingest.sources.survey.contents import contents_of
 from nextscale.jobs.tokenize.extract.encode import Encoder
+from nextscale.model.exports.text_loading import load_text
 from nextscale.model.hub import local_folder
+from nextscale.model.prompts.sequences import as_dialogue
 from nextscale.model.text import BUILTIN_FILE
 
 SYSTEM, USER, ASSISTANT = ("system", "Be brief."), ("user", "2 + 2?"), ("assistant", "4")

@@ -21,7 +21,6 @@ from nextscale.jobs.common.recipe.includes import list_shipped_files
 from nextscale.jobs.common.training.optimizers.deepspeed_setup import import_deepspeed
 from nextscale.jobs.common.training.optimizers.engine import start_engine
 from nextscale.jobs.common.training.process_group import ALONE
-from nextscale.jobs.evaluate.settings import Sampling
 from nextscale.jobs.plan.estimate import activations
 from nextscale.jobs.plan.estimate.activations import Learner, tokenizer_inference_bytes, transformer_step
 from nextscale.jobs.plan.estimate.gpu_cards import H100, Hardware
@@ -34,7 +33,8 @@ from nextscale.jobs.plan.estimate.training_memory import (
     count_transformer_parameters,
 )
 from nextscale.jobs.tokenize.tokenizer.gradient import GradientAccumulator
-from nextscale.jobs.tokenize.tokenizer.settings import Level
+from nextscale.model.inference.settings import Sampling
+from nextscale.model.levels import Level
 from nextscale.model.memory import GIB
 from nextscale.model.scales import nearest, table14
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig

@@ -14,7 +14,7 @@ from transformers import AutoModel, LlamaConfig
 
 from nextscale.assets.execution.build import build_assets
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.fingerprints.places import find_weights
+from nextscale.model.exports.folders import find_weights
 from nextscale.model.pretrained import load_published
 from nextscale.pipelines.cli.plan import plan
 from nextscale.pipelines.cli.run import run

@@ -10,7 +10,6 @@ from tests.unfitted import begin, draft
 from transformers import LlamaConfig, LlamaForCausalLM, PreTrainedTokenizerFast
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.fingerprints.places import find_weights
 from nextscale.jobs.common.models.load import (
     load_tokenizer,
     load_transformer,
@@ -18,8 +17,9 @@ from nextscale.jobs.common.models.load import (
     transformer_config,
 )
 from nextscale.jobs.common.models.settings import Model
-from nextscale.jobs.common.models.text_loading import load_text
 from nextscale.jobs.plan.preflight.transformer import check_transformer
+from nextscale.model.exports.folders import find_weights
+from nextscale.model.exports.text_loading import load_text
 from nextscale.model.text import BUILTIN_FILE, END_TOKEN
 from nextscale.model.tokenizer import TokenizerConfig
 from nextscale.pipelines.workspace.home import resume

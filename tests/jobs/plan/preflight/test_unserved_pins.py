@@ -6,8 +6,8 @@ import pytest
 from tests.unfitted import draft
 
 from nextscale.jobs.common.fingerprints.pins import find_pin, pin
-from nextscale.jobs.common.fingerprints.places import find_weights
 from nextscale.jobs.common.models.settings import Model
+from nextscale.model.exports.folders import find_weights
 
 MODEL = Model(pretrained="we/model")
 OUTPUT = "checkpoints/first/0123456789abcdef"

@@ -5,8 +5,7 @@ from dataclasses import replace
 
 import pytest
 
-from nextscale.jobs.common.fingerprints.places import find_weights
-from nextscale.jobs.common.media.tensors import to_images, to_tensor
+from nextscale.jobs.common.media.tensors import to_tensor
 from nextscale.jobs.common.models.load import load_tokenizer
 from nextscale.jobs.curate.edit.settings import TASKS
 from nextscale.jobs.sample_data.scenes.draw import draw
@@ -15,7 +14,9 @@ from nextscale.jobs.sample_data.scenes.editing.edit import claims, claims_of
 from nextscale.jobs.sample_data.scenes.edits import draw_edit
 from nextscale.jobs.sample_data.scenes.verify import verify
 from nextscale.jobs.sample_data.scenes.world import SIZES, Scene, Shape, random_for, sample_scene
-from nextscale.jobs.tokenize.tokenizer.settings import Level
+from nextscale.model.exports.folders import find_weights
+from nextscale.model.images.tensors import to_images
+from nextscale.model.levels import Level
 
 STAR = Shape("star", "red", "small", 0.5, 0.5, SIZES["small"])
 CIRCLE = Shape("circle", "blue", "small", 0.2, 0.2, SIZES["small"])

@@ -12,15 +12,9 @@ from tests.jobs.support import publish_captioned, publish_tokenizer
 from tests.jobs.tokenize.diffusion.published_backbones import tiny_flux, tiny_unet
 
 from nextscale.infra.job import JobSpec
-from nextscale.jobs.tokenize.diffusion.settings import (
-    BackboneSettings,
-    DiffusionSettings,
-    DiffusionStage,
-    Flux,
-    Small,
-    Unet,
-)
-from nextscale.jobs.tokenize.tokenizer.settings import Level
+from nextscale.jobs.tokenize.diffusion.settings import DiffusionSettings, DiffusionStage
+from nextscale.model.diffusion.settings import BackboneSettings, Flux, Small, Unet
+from nextscale.model.levels import Level
 
 
 @pytest.fixture(autouse=True)

@@ -29,10 +29,10 @@ from torch import Tensor
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.plan.estimate.networks import diffusion_pass
-from nextscale.jobs.tokenize.diffusion.backbones import CONDITION_WIDTH, build_backbone
-from nextscale.jobs.tokenize.diffusion.decoder import DecoderConfig, DiffusionDecoder, outline, require_memory
-from nextscale.jobs.tokenize.diffusion.published import Published
-from nextscale.jobs.tokenize.diffusion.settings import BackboneSettings, Denoising, Flux, Small, Unet
+from nextscale.model.diffusion.backbones import CONDITION_WIDTH, build_backbone
+from nextscale.model.diffusion.decoder import DecoderConfig, DiffusionDecoder, outline, require_memory
+from nextscale.model.diffusion.published import Published
+from nextscale.model.diffusion.settings import BackboneSettings, Denoising, Flux, Small, Unet
 from nextscale.model.scales import ScaleSchedule, square
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 
@@ -267,9 +267,7 @@ def test_on_a_gpu_it_draws_and_learns_from_the_same(backbones: Backbones, kind: 
 def test_frozen_parts_in_bfloat16_pass_gradients_to_weights_in_float32(
     backbones: Backbones, kind: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(
-        "nextscale.jobs.tokenize.diffusion.decoder.mixed_precision", lambda *_: torch.autocast("cpu")
-    )
+    monkeypatch.setattr("nextscale.model.diffusion.decoder.mixed_precision", lambda *_: torch.autocast("cpu"))
     decoder = disturbed(DiffusionDecoder(backbones[kind], CONFIG, "cuda"))
     assert decoder.draw(normal(1, 5, 2, 3), SCHEDULE, "a", 0, Denoising(steps=2)).dtype == torch.float32
     decoder.backbone.network.enable_gradient_checkpointing()

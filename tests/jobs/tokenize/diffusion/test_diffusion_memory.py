@@ -6,8 +6,8 @@ import pytest
 import torch
 
 from nextscale.jobs.plan.estimate.activations import diffusion_step
-from nextscale.jobs.tokenize.diffusion.decoder import DecoderConfig, DiffusionDecoder
-from nextscale.jobs.tokenize.tokenizer.settings import Level
+from nextscale.model.diffusion.decoder import DecoderConfig, DiffusionDecoder
+from nextscale.model.levels import Level
 from nextscale.model.memory import MemoryCounter
 from nextscale.model.tokenizer import TokenizerConfig
 

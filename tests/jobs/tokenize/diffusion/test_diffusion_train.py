@@ -20,15 +20,12 @@ from nextscale.jobs.common.models.load import load_tokenizer
 from nextscale.jobs.sample_data.scenes.draw import draw
 from nextscale.jobs.sample_data.scenes.world import sample_scene
 from nextscale.jobs.tokenize.diffusion import assess
-from nextscale.jobs.tokenize.diffusion.decoder import DiffusionDecoder
-from nextscale.jobs.tokenize.diffusion.settings import (
-    Denoising,
-    DiffusionEvaluationSettings,
-    Refinement,
-    Unet,
-)
+from nextscale.jobs.tokenize.diffusion.settings import DiffusionEvaluationSettings
 from nextscale.jobs.tokenize.diffusion.train import run
-from nextscale.jobs.tokenize.tokenizer.settings import Level, TokenizerEvaluation
+from nextscale.jobs.tokenize.tokenizer.settings import TokenizerEvaluation
+from nextscale.model.diffusion.decoder import DiffusionDecoder
+from nextscale.model.diffusion.settings import Denoising, Refinement, Unet
+from nextscale.model.levels import Level
 
 pytestmark = pytest.mark.integration
 

@@ -28,7 +28,7 @@ from nextscale.jobs.common.formats.curated_tars import Media, tar_bytes
 from nextscale.jobs.sample_data.scenes.sample import make_sample
 from nextscale.jobs.tokenize.extract.run import run
 from nextscale.jobs.tokenize.extract.settings import SelfCorrection, Tokens, TokensSettings
-from nextscale.jobs.tokenize.tokenizer.settings import Level
+from nextscale.model.levels import Level
 
 Pair = tuple[Document, Media]
 

@@ -31,7 +31,7 @@ from nextscale.jobs.common.runtime.attempts import Span
 from nextscale.jobs.tokenize.extract import show
 from nextscale.jobs.tokenize.extract.plan import Plan, iter_span, shortened, tar_units
 from nextscale.jobs.tokenize.extract.unit import load_encoder
-from nextscale.jobs.tokenize.tokenizer.settings import Level
+from nextscale.model.levels import Level
 from nextscale.model.text import load_text_tokenizer
 
 UNITS = {"a": range(5), "b": range(5, 9), "c": range(9, 14)}

@@ -10,7 +10,7 @@ from tests.autoencoders import save_autoencoder
 from tests.jobs.tokenize.extract.curated import document, of_family, picture
 
 from nextscale.jobs.common.formats.schemas import DocumentTokens, SegmentTokens, from_row, to_row
-from nextscale.jobs.common.media.images import decode, fit_to
+from nextscale.jobs.common.media.images import decode
 from nextscale.jobs.common.media.tensors import to_tensor
 from nextscale.jobs.tokenize.extract.codes import PictureEncoder
 from nextscale.jobs.tokenize.extract.encode import Encoder
@@ -18,6 +18,7 @@ from nextscale.jobs.tokenize.extract.settings import Views
 from nextscale.jobs.tokenize.extract.side_words import names_a_side
 from nextscale.jobs.tokenize.extract.views import canvas, first_view
 from nextscale.jobs.tokenize.tokenizer.latents import cache_latents
+from nextscale.model.images.resizing import fit_to
 from nextscale.model.scales import square
 from nextscale.model.text import load_text_tokenizer
 from nextscale.model.tokenizer import Correction, ImageTokenizer

@@ -18,7 +18,7 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.manifest import Manifest, read_manifest
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.encoders.encoder import load_encoder
-from nextscale.jobs.common.models.load import model_folder
+from nextscale.jobs.common.models.output_folders import model_folder
 from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue
 from nextscale.jobs.ingest.sources.settings import FolderSource, ScenesSource, Source
 from nextscale.jobs.sample_data.scenes.sample import make_sample

@@ -17,7 +17,7 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.encoders.encoder import load_encoder
-from nextscale.jobs.common.models.load import model_folder
+from nextscale.jobs.common.models.output_folders import model_folder
 from nextscale.jobs.curate.catalogue import kept_rows, read_catalogue
 from nextscale.jobs.curate.pictures import embed
 from nextscale.jobs.curate.pictures.embeddings import read_embeddings

@@ -21,12 +21,8 @@ from nextscale.infra.outputs.document import Document, ImageSegment, TextSegment
 from nextscale.infra.outputs.manifest import Manifest, Output
 from nextscale.jobs.common.formats.curated_tars import LARGEST_SQUARE, Media, tar_bytes
 from nextscale.jobs.sample_data.scenes.sample import make_sample
-from nextscale.jobs.tokenize.tokenizer.settings import (
-    Level,
-    TokenizerSettings,
-    TokenizerShared,
-    TokenizerStage,
-)
+from nextscale.jobs.tokenize.tokenizer.settings import TokenizerSettings, TokenizerShared, TokenizerStage
+from nextscale.model.levels import Level
 
 WriteDrop = Callable[..., str]
 

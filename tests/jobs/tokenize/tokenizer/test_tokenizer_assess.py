@@ -20,7 +20,8 @@ from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.tokenize.tokenizer.assess import STAGES, run
 from nextscale.jobs.tokenize.tokenizer.dataset import Pictures, find_pictures, hold_out
 from nextscale.jobs.tokenize.tokenizer.metrics import psnr, to_8_bits
-from nextscale.jobs.tokenize.tokenizer.settings import Level, TokenizerEvaluation, TokenizerEvaluationSettings
+from nextscale.jobs.tokenize.tokenizer.settings import TokenizerEvaluation, TokenizerEvaluationSettings
+from nextscale.model.levels import Level
 from nextscale.model.scales import square, table14
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 

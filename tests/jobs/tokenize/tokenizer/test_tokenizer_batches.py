@@ -10,7 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from nextscale.jobs.tokenize.tokenizer.dataset import BatchOrder, Bucket, hold_out
-from nextscale.jobs.tokenize.tokenizer.settings import Level, TokenizerShared
+from nextscale.jobs.tokenize.tokenizer.settings import TokenizerShared
+from nextscale.model.levels import Level
 from nextscale.model.scales import ScaleSchedule
 
 ids = st.lists(st.integers(0, 2**64 - 1), min_size=2, max_size=400, unique=True)

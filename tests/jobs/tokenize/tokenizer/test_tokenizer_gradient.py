@@ -9,7 +9,8 @@ import pytest
 import torch
 
 from nextscale.jobs.tokenize.tokenizer.gradient import GradientAccumulator
-from nextscale.jobs.tokenize.tokenizer.settings import Level, TokenizerShared
+from nextscale.jobs.tokenize.tokenizer.settings import TokenizerShared
+from nextscale.model.levels import Level
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 from nextscale.model.tokenizer.gradient_checkpointing import checkpoint_blocks
 from nextscale.model.tokenizer.losses import LossWeights, PatchDiscriminator, TokenizerLoss

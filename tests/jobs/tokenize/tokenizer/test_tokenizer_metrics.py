@@ -18,7 +18,6 @@ from torch_fidelity.feature_extractor_inceptionv3 import FeatureExtractorIncepti
 from torchmetrics.functional.image import structural_similarity_index_measure
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.media.tensors import to_images
 from nextscale.jobs.tokenize.tokenizer.metrics import (
     ALL,
     Figures,
@@ -27,6 +26,7 @@ from nextscale.jobs.tokenize.tokenizer.metrics import (
     ssim,
     to_8_bits,
 )
+from nextscale.model.images.tensors import to_images
 
 CODES = 16
 Array = np.ndarray[Any, np.dtype[np.float64]]

@@ -23,8 +23,9 @@ from nextscale.jobs.common.models.load import load_tokenizer
 from nextscale.jobs.common.training.reporting.publish import UNIT
 from nextscale.jobs.tokenize.tokenizer import dataset, faces
 from nextscale.jobs.tokenize.tokenizer.evaluate import code_uses
-from nextscale.jobs.tokenize.tokenizer.settings import FaceSettings, Level, TokenizerSettings
+from nextscale.jobs.tokenize.tokenizer.settings import FaceSettings, TokenizerSettings
 from nextscale.jobs.tokenize.tokenizer.train import run
+from nextscale.model.levels import Level
 from nextscale.model.tokenizer import ImageTokenizer, TokenizerConfig
 
 Spec = JobSpec[TokenizerSettings]

@@ -1,0 +1,1 @@
+"""Decode, resize and encode images, and convert them to tensors. Only `tensors.py` imports torch."""

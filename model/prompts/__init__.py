@@ -1,0 +1,4 @@
+"""Lay out documents and prompts as sequences, in the same way for training and for generation.
+
+Read `sequences.py` first.
+"""
