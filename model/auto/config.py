@@ -14,7 +14,7 @@ from transformers.configuration_utils import PreTrainedConfig
 from nextscale.model.exports.hub_config import MODEL_TYPE
 
 
-class NextScaleConfig(PreTrainedConfig):
+class NextScaleConfig(PreTrainedConfig):  # type: ignore[misc]
     """The `config.json` at the root of an export. The sizes of each network are in its own subfolder."""
 
     model_type = MODEL_TYPE
