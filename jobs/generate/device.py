@@ -1,9 +1,10 @@
-"""Choose the device of a job that generates."""
+"""Choose the device and the dtype of a job that generates."""
 
 from __future__ import annotations
 
 from typing import Any
 
+from nextscale.infra.config.inference import Inference
 from nextscale.infra.job import JobSpec
 
 
@@ -15,3 +16,8 @@ def job_device(spec: JobSpec[Any]) -> str | None:
     was not built from a recipe.
     """
     return "cpu" if spec.resources.gpus == 0 and spec.inference.device else None
+
+
+def find_required_dtype(inference: Inference | None) -> str | None:
+    """Return `float32` if a recipe's section `inference` asks for it, and otherwise None for the default."""
+    return "float32" if inference and inference.precision == "fp32" else None

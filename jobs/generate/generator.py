@@ -12,6 +12,7 @@ from nextscale.infra.config.inference import Inference
 from nextscale.jobs.common.models.load import model_hash
 from nextscale.jobs.common.models.output_folders import OUTPUTS
 from nextscale.jobs.common.runtime.batch_runner import Runner
+from nextscale.jobs.generate.device import find_required_dtype
 from nextscale.model.diffusion.settings import Refiner
 from nextscale.model.inference.device import choose_device
 from nextscale.model.inference.generator import (
@@ -45,7 +46,7 @@ def load_generator(
     on a GPU.
     """
     device = choose_device(device)
-    dtype = dtype or (torch.float32 if inference and inference.precision == "fp32" else None)
+    dtype = dtype or find_required_dtype(inference)
     runner = Runner(str(device), inference) if inference else None
     prepare = runner.prepare_tokenizer if runner else None
     loaded = Generator.load(

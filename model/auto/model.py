@@ -27,7 +27,7 @@ from nextscale.model.transformer.network.attention import BLOCK
 from nextscale.model.transformer.sequence.layout import pack, position_count, with_begin
 
 
-class NextScaleModel(PreTrainedModel):
+class NextScaleModel(PreTrainedModel):  # type: ignore[misc]
     """An export as a torch module, whose `generate`, `edit` and `describe` are those of `nextscale.Model`.
 
     Only the transformer is a submodule. The image tokenizer stays frozen, and no adapter finds its layers.
@@ -41,7 +41,7 @@ class NextScaleModel(PreTrainedModel):
         self._export, self._model, self.transformer = export, model, model.transformer
 
     @classmethod
-    def from_pretrained(  # type: ignore[override]
+    def from_pretrained(
         cls,
         name: str | os.PathLike[str],
         *,
@@ -61,7 +61,9 @@ class NextScaleModel(PreTrainedModel):
         """
         device, export = _parse_device_map(device_map), fetch_export(name, options)
         model = Model(export.trained, device, None if dtype == "auto" else dtype)
-        return cls(config or NextScaleConfig(), export, model).eval()
+        loaded = cls(config or NextScaleConfig(), export, model)
+        loaded.eval()
+        return loaded
 
     def forward(self, examples: Sequence[Example]) -> CausalLMOutput:
         """Return the mean cross-entropy of the answers' tokens as `loss`, given the processor's result."""
@@ -92,7 +94,7 @@ class NextScaleModel(PreTrainedModel):
         """Return the embeddings of the text tokens."""
         return self.transformer.model.embed_tokens
 
-    def save_pretrained(self, folder: str | os.PathLike[str], **_: Any) -> None:  # type: ignore[override]
+    def save_pretrained(self, folder: str | os.PathLike[str], **_: Any) -> None:
         """Write an export with the transformer's current weights. Merge any adapter of PEFT first.
 
         The model card is left out, because its scores are those of the earlier weights.

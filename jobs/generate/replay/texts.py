@@ -31,7 +31,7 @@ from nextscale.jobs.common.encoders.memory import worker_bytes
 from nextscale.jobs.common.formats.tar_writer import publish_documents
 from nextscale.jobs.common.models.load import load_language_model
 from nextscale.jobs.common.runtime.units import Unit, run_units
-from nextscale.jobs.generate.device import job_device
+from nextscale.jobs.generate.device import find_required_dtype, job_device
 from nextscale.jobs.generate.replay.settings import DIALOGUES, PROSE, TEXTS_PER_UNIT, ReplayTextSettings
 from nextscale.model.exports.text_loading import load_text
 from nextscale.model.inference.device import choose_device, choose_dtype
@@ -104,7 +104,7 @@ class _Writer:
         device = choose_device(job_device(spec))
         self._spec, self._text = spec, load_text(spec.settings.text_tokenizer)
         model = load_language_model(spec.settings.model, self._text)
-        self._model = model.to(device, choose_dtype(None, device, spec.inference)).eval()
+        self._model = model.to(device, choose_dtype(find_required_dtype(spec.inference), device)).eval()
 
     def __call__(self, unit: Unit[Batch]) -> Receipt:
         kind, numbers = unit.payload
