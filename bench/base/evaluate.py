@@ -39,9 +39,9 @@ from nextscale.jobs.curate.subject.folder_names import name_subject
 from nextscale.jobs.evaluate.families.results import Result, measure_pixel_error, score_result
 from nextscale.jobs.evaluate.judges import load_judge
 from nextscale.jobs.evaluate.scores import precision_recall
-from nextscale.jobs.generate import output_files
 from nextscale.jobs.tokenize.tokenizer.latents import cache_latents
 from nextscale.model.images.tensors import to_images
+from nextscale.model.inference import outputs
 from nextscale.model.scales import ScaleSchedule
 
 SAMPLES, EDITS_PER_KIND, PAIRS_PER_VIDEO, SHOWN = 100, 3, 4, 8
@@ -125,7 +125,7 @@ def generate_results(
     def generate(seed: int) -> Image.Image:
         parts = [part for part in (examples[seed].image, examples[seed].instruction) if part]
         # `edit` would also decode the input, to warn if the tokenizer garbles it.
-        return output_files.images(model.prepare([parts]).run([seed])[0])[0]
+        return outputs.images(model.prepare([parts]).run([seed])[0])[0]
 
     def tokenize(image: Image.Image) -> Image.Image:
         codes = model.tokenizer.encode(to_tensor([image]), schedule)

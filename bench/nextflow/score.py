@@ -28,7 +28,7 @@ from bench.quality.scenes import PACKAGES, share
 from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.jobs.common.charts.sheets import contact_sheet
 from nextscale.jobs.evaluate.tasks.solve import solve_examples
-from nextscale.jobs.generate import generator as generators
+from nextscale.jobs.generate.generator import load_generator as load_outputs
 from nextscale.jobs.sample_data.scenes.checks import Parts, join_texts, list_images
 from nextscale.jobs.sample_data.scenes.tasks import Example
 from nextscale.jobs.train.held_out.prose_record import PROSE
@@ -110,7 +110,7 @@ def load_generator(folder: Path, stage: str, changes: dict[str, Any] | None = No
     project.build(f"training/{stage}")
     (model,), (tokenizer,) = (project.folders(key) for key in (f"training/{stage}", "tokenizer/decoder"))
     level = Level(schedule=SCHEDULE, cell=8)
-    return generators.load_generator(model, tokenizer, level, LANGUAGE_MODEL)
+    return load_outputs(model, tokenizer, level, LANGUAGE_MODEL)
 
 
 @torch.no_grad()

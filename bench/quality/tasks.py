@@ -21,7 +21,7 @@ from typing import Any
 from bench.harness import RESULTS, write_result
 from bench.quality.scenes import PACKAGES, TASKS, claims, share
 from nextscale.jobs.evaluate.tasks.solve import solve_examples
-from nextscale.jobs.generate import generator as generators
+from nextscale.jobs.generate.generator import load_generator as load_outputs
 from nextscale.jobs.sample_data.scenes.checks import join_texts, list_images
 from nextscale.jobs.sample_data.scenes.tasks import TEST_SEED, Example, Task, list_tasks, make_next_frames
 from nextscale.jobs.sample_data.scenes.world import sample_scene
@@ -62,7 +62,7 @@ def load_generator(model: str) -> Generator:
     folder = find_exported(model)
     settings = read_exported(folder)
     decoder, level = str(export_part(folder, "decoder")), settings.levels[settings.level]
-    return generators.load_generator(f"{folder}/transformer", decoder, level, settings.text_tokenizer)
+    return load_outputs(f"{folder}/transformer", decoder, level, settings.text_tokenizer)
 
 
 def score_tasks(

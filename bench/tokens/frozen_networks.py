@@ -28,7 +28,7 @@ from nextscale.jobs.common.encoders.transformers_encoder import PublishedEncoder
 from nextscale.jobs.common.media.images import decode, fit
 from nextscale.jobs.common.media.tensors import to_tensor
 from nextscale.jobs.common.runtime.batch_runner import Runner
-from nextscale.jobs.generate import generator as generators
+from nextscale.jobs.generate.generator import load_generator as load_outputs
 from nextscale.model.exports.resolve import require_export
 from nextscale.model.inference.generator import Generator
 from nextscale.model.winograd import WinogradConv2d
@@ -72,7 +72,7 @@ def load_generator(form: str) -> Generator:
     """Load `flowers-v2` with its autoencoder in one of the forms."""
     model = require_export("flowers-v2").trained
     parts = (model.transformer, model.tokenizer, model.levels[model.level], model.text_tokenizer)
-    generator = generators.load_generator(*parts, device="cpu", inference=FORMS[form])
+    generator = load_outputs(*parts, device="cpu", inference=FORMS[form])
     if form == "int8":
         for name, layer in list(generator.tokenizer.named_modules()):
             if WinogradConv2d.suits(layer):

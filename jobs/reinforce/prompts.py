@@ -16,7 +16,6 @@ from nextscale.infra.words import normalise
 from nextscale.jobs.common.media.images import DecodeError, decode
 from nextscale.jobs.curate.corrections.settings import captioned_folders
 from nextscale.jobs.evaluate.real_images import RealImage
-from nextscale.jobs.generate import output_files
 from nextscale.jobs.generate.prompt_files import read_prompt_file
 from nextscale.jobs.ingest.sources.mapped.cells import parse_nested
 from nextscale.jobs.ingest.sources.settings import EditTask
@@ -40,6 +39,7 @@ from nextscale.jobs.sample_data.scenes.find import SIDE, Found
 from nextscale.jobs.sample_data.scenes.prompts import HELD_OUT, TAGS, evaluated_prompts, random_prompts
 from nextscale.jobs.sample_data.scenes.truth import Clause, Truth
 from nextscale.jobs.sample_data.scenes.verify import judge
+from nextscale.model.inference import outputs
 from nextscale.model.scales import ScaleSchedule, nearest
 
 MAX_IMAGE_BYTES = 50_000_000
@@ -146,7 +146,7 @@ def _read_captions(
         captioned_folders(inputs), settings.captions, count, most + 1, packs
     ).items():
         has_example = len(prompts) < _CAPTION_EXAMPLES
-        example = output_files.png_bytes(reals[-1].load(schedule), {}) if has_example else None
+        example = outputs.png_bytes(reals[-1].load(schedule), {}) if has_example else None
         references = tuple(Reference(real, schedule) for real in reals[:most])
         truth = parse_claims(caption) if are_scenes else None
         prompts.append(Prompt(caption, truth, example=example, references=references))
