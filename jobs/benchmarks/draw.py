@@ -23,6 +23,7 @@ from nextscale.jobs.benchmarks.settings import DrawSettings, _AnyKind
 from nextscale.jobs.benchmarks.suite import Case, load_suite
 from nextscale.jobs.common.fingerprints.baseline import dump_compactly
 from nextscale.jobs.common.media.images import decode
+from nextscale.jobs.common.models.output_folders import OUTPUTS
 from nextscale.jobs.common.runtime.units import Unit, run_units
 from nextscale.jobs.generate.device import job_device
 from nextscale.jobs.generate.generator import load_generator
@@ -49,7 +50,7 @@ def run(spec: JobSpec[DrawSettings], report: Reporter) -> Manifest:
     receipts = run_units(output, units, Drawer, report, spec.resources, arguments=arguments, noun="images")
     how: dict[str, object] = {"seed": spec.seed, "samples": samples, "think": settings.think}
     how |= dump_compactly(settings.sampling, exclude_none=True)
-    how |= refined_by(Refiner.among(spec.inputs, settings.refinement))
+    how |= refined_by(Refiner.among(spec.inputs, settings.refinement), OUTPUTS)
     files = [
         output.publish(DRAWN, json.dumps(how).encode()),
         *(file for one in receipts for file in one.files),

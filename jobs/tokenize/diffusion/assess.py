@@ -33,6 +33,7 @@ from nextscale.jobs.common.charts.sheets import reconstruction_grid
 from nextscale.jobs.common.charts.style import encode_png
 from nextscale.jobs.common.media.tensors import computing_on, to_tensor
 from nextscale.jobs.common.models.load import load_tokenizer
+from nextscale.jobs.common.models.output_folders import OUTPUTS
 from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.curate.understanding.read import Recogniser
 from nextscale.jobs.sample_data.scenes.truth import Truth
@@ -250,7 +251,7 @@ def _reconstruct(
         return comparison.decoded(cases, UPSCALE[stage])
     how = spec.settings.refinement
     decoder = DiffusionDecoder.load(
-        only_input(spec, f"diffusion/{stage}"), how.backbone, comparison.device.type
+        only_input(spec, f"diffusion/{stage}"), how.backbone, comparison.device.type, OUTPUTS
     )
     return comparison.refined(cases, decoder, how.sampling)
 

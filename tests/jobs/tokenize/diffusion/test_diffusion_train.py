@@ -17,6 +17,7 @@ from nextscale.infra.outputs.document import format_id
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.media.tensors import to_tensor
 from nextscale.jobs.common.models.load import load_tokenizer
+from nextscale.jobs.common.models.output_folders import OUTPUTS
 from nextscale.jobs.sample_data.scenes.draw import draw
 from nextscale.jobs.sample_data.scenes.world import sample_scene
 from nextscale.jobs.tokenize.diffusion import assess
@@ -117,7 +118,7 @@ def test_after_training_shuffled_codes_change_the_picture(make_spec: Any) -> Non
         one, other = (decoder.draw(given, schedule, "a", 0, Denoising(steps=2)) for given in features)
         return float((one - other).abs().max())
 
-    trained = DiffusionDecoder.load(spec.output, spec.settings.backbone)
+    trained = DiffusionDecoder.load(spec.output, spec.settings.backbone, folders=OUTPUTS)
     assert change(DiffusionDecoder(spec.settings.backbone, trained.config)) == 0
     assert change(trained) > 0.01
 
