@@ -87,9 +87,8 @@ def test_a_changed_setting_is_noticed(tmp_path):
 
 def test_each_name_whose_defaults_are_hashed_belongs_to_one_class():
     root = HERE.parents[1]
-    modules = [
-        ".".join(file.relative_to(root).with_suffix("").parts) for file in root.glob("jobs/**/*settings.py")
-    ]
+    files = [*root.glob("jobs/**/*settings.py"), *root.glob("model/**/settings.py"), root / "model/levels.py"]
+    modules = [".".join(file.relative_to(root).with_suffix("").parts) for file in files]
     values = [one for module in modules for one in vars(import_module(f"nextscale.{module}")).values()]
     sections = {one for one in values if isinstance(one, type) and hasattr(one, "model_fields")}
     for name, fields in FINGERPRINTED.items():
