@@ -344,6 +344,43 @@ def test_the_trainings_share_only_the_common_machinery(tmp_path: Path) -> None:
     ]
 
 
+SOURCES = "nextscale.jobs.ingest.sources"
+READERS = ("layouts", "mapped", "media", "pages", "published", "readers", "record_table", "selection")
+PARSERS = ("files", "mapped.cells", "table_reader", "tabular", "text_files")
+WITH_OTHER_TABLES = (
+    "jobs/benchmarks/suites/dpg.py",
+    "jobs/generate/prompt_files.py",
+    "jobs/reinforce/prompts.py",
+    "pipelines/workspace/data/correction_tables.py",
+)
+"""The files that parse tables which are no sources: prompts, questions and corrections."""
+
+
+def find_own_readers(root: Path) -> list[str]:
+    """Return the imports with which a file outside `jobs/ingest` could read a source without `read.py`."""
+    found = []
+    for path in sorted(
+        one for floor in ("assets", "jobs", "pipelines") for one in (root / floor).rglob("*.py")
+    ):
+        name = path.relative_to(root).as_posix()
+        if name.startswith("jobs/ingest/") or SOURCES not in path.read_text():
+            continue
+        for module in _modules_imported(path, root):
+            is_reader, is_parser = (
+                _within(module, {f"{SOURCES}.{one}" for one in some}) for some in (READERS, PARSERS)
+            )
+            if name not in WITH_OTHER_TABLES if is_parser else is_reader:
+                found.append(f"{name}: {module}")
+    return found
+
+
+def test_only_the_import_knows_the_formats_of_sources(tmp_path: Path) -> None:
+    assert find_own_readers(ROOT) == []
+    (tmp_path / "jobs").mkdir()
+    (tmp_path / "jobs/a.py").write_text(f"from {SOURCES}.readers.folder import read_drafts")
+    assert find_own_readers(tmp_path) == [f"jobs/a.py: {SOURCES}.readers.folder"]
+
+
 def find_cycle(root: Path) -> list[str] | None:
     """Modules that import each other in a circle, also inside functions or only for their types."""
     files = (path for floor in MAY_IMPORT if floor != "bench" for path in (root / floor).rglob("*.py"))

@@ -261,8 +261,7 @@ def _conservation(output: Published) -> Verdict:
     if dict(reasons) != counts.rejected:
         problems.append(f"the catalogue's reasons are {dict(reasons)}, the manifest's {counts.rejected}")
     if shards := _uncounted_shards(output):
-        family = output.manifest.asset.partition("/")[0]
-        problems += lost_records(family, output.settings.source, shards, output.catalogue("shard", "source"))
+        problems += lost_records(output.settings.source, shards, output.catalogue("shard", "source"))
         return no_problems(problems, counts.describe(), rows=len(rows), shards=len(shards))
     handed_on += output.manifest.metadata.get(RESTORED, 0)
     if _accounted_input_folders(output) and handed_on != counts.total:

@@ -13,6 +13,7 @@ import re
 import tarfile
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterable, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from itertools import chain
 
@@ -42,6 +43,7 @@ from nextscale.infra.outputs.manifest import MANIFEST, FileEntry, Output, read_t
 from nextscale.jobs.common.formats.tar_index import INDEX, PURGED, with_suffix
 from nextscale.jobs.curate.forgotten import REASON
 from nextscale.jobs.ingest.sources.fetched import pictures_tar
+from nextscale.jobs.ingest.sources.places import video_of
 from nextscale.jobs.ingest.sources.shards import publish_shards, read_shards
 
 _READS_SOURCE = ("/imported", "/fetched", *(source.measuring_stage for source in SOURCE_SPECS.values()))
@@ -101,6 +103,8 @@ def purge(home: str, places: Sequence[Place], takedowns: Takedowns) -> tuple[lis
     _strip_tars(home, with_documents & touched.keys(), takedowns.keys)
     # The entries in this cache are named by a hash of their pixels, so they cannot be looked up by id.
     storage.remove(storage.join(home, "cache", "latents-1"))
+    measured = (names[place.folder] for place in places if place.asset.key.endswith(_READS_SOURCE))
+    _erase_imported(home, {video_of(name) for some in measured for name in some}, takedowns)
     return list(touched.values()), incomplete
 
 
@@ -113,6 +117,18 @@ def find_unfinished(home: str, *areas: str) -> list[str]:
     paths = {found[0] for uri in uris if (found := _OUTPUT.match(uri.removeprefix(f"{home}/")))}
     folders = (storage.join(home, one) for one in paths if not re.search("/(fetched|imported)/", one))
     return sorted(one for one in folders if storage.join(one, MANIFEST) not in uris)
+
+
+def _erase_imported(home: str, names: set[str], takedowns: Takedowns) -> None:
+    """Delete the parts of record tables with a forgotten record. The source still has their other rows."""
+    for uri in list_sizes(storage.join(home, "cache", "records-1")):
+        if not uri.endswith(IMPORTED_RECORDS):
+            continue
+        with suppress(pa.ArrowException):  # A part that cannot be searched goes too.
+            is_named = not names.isdisjoint(read_table(uri, ["source"])["source"].to_pylist())
+            if not (is_named or find_rows_with_files(uri, takedowns.is_forgotten_file)):
+                continue
+        storage.remove(uri)
 
 
 def _find_imports(place: Place, takedowns: Takedowns) -> set[str]:

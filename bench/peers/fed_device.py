@@ -38,6 +38,7 @@ from nextscale.jobs.curate.originals import cut, plan_units, read_originals
 from nextscale.jobs.curate.pictures.embed import EmbedWorker
 from nextscale.jobs.curate.pictures.measures import RATED
 from nextscale.jobs.curate.pictures.settings import Embedding, EmbedSettings
+from nextscale.jobs.ingest.sources import read
 from nextscale.jobs.ingest.sources.discover import list_shards
 from nextscale.jobs.ingest.sources.read import read_pictures
 from nextscale.jobs.ingest.sources.settings import FolderSource, WebDatasetSource
@@ -134,8 +135,10 @@ def run_ray_data(work: Path, output: Output, source: Any, units: list[Any]) -> N
 def plan(work: Path, source: Any) -> list[Any]:
     """Read the source once, as scoring does, and return its units. The first is cut to one batch."""
     shards, rows = list(list_shards("t2i", source)), []
-    if isinstance(source, WebDatasetSource) and hasattr(shards[0], "offsets_uri"):
-        shards = [replace(one, offsets_uri=f"slow:/{work}/offsets/{one.name}") for one in shards]
+    if isinstance(source, WebDatasetSource) and hasattr(read, "import_drafts"):
+        shards = [replace(one, home=f"slow:/{work}/home") for one in shards]
+        for shard in shards:  # The record table has the positions of the images in the tar.
+            list(read.import_drafts(source, shard, 1 << 30, None))
     for shard in shards:
         for record in list(read_pictures(source, shard, 1 << 30))[: BATCH if shard is shards[0] else None]:
             data = record.image or b""

@@ -22,7 +22,7 @@ LIMITS = {
         "levels of nesting in a JSON row": f"{_SOURCES}.table_reader:MAX_DEPTH",
         "bytes of a workbook, unpacked": f"{_SOURCES}.text_files.workbooks:MAX_WORKBOOK_BYTES",
         "bytes of an element of a JSON array": f"{_SOURCES}.text_files.json_array:MAX_ELEMENT_BYTES",
-        "images of an edit": f"{_SOURCES}.readers.edit_files:MAX_PICTURES",
+        "images of an edit": f"{_SOURCES}.drafts:MAX_PICTURES",
         "pixels of a video's frame": "jobs.common.media.videos:MAX_PIXELS",
         "seconds of a video": "jobs.common.media.videos:MAX_SECONDS",
         "seconds of a clip; a longer shot is split": "jobs.curate.video.clips:MAX_SECONDS",

@@ -24,8 +24,7 @@ from nextscale.jobs.common.runtime.read_ahead import read_ahead
 from nextscale.jobs.common.runtime.unit_progress import count_reused
 from nextscale.jobs.common.runtime.units import Unit
 from nextscale.jobs.ingest.sources import AnyRecord, Record
-from nextscale.jobs.ingest.sources.layouts.member_offsets import read_members
-from nextscale.jobs.ingest.sources.read import read_pictures
+from nextscale.jobs.ingest.sources.read import read_images
 from nextscale.jobs.ingest.sources.settings import Source
 from nextscale.jobs.ingest.sources.shards import Shard
 from nextscale.model.images.decoding import decode_rgba
@@ -135,7 +134,6 @@ def read_originals(
     """Re-read a unit's images from the source, and yield each row with its image's bytes, in shard order.
 
     A padded image is cropped, and its row gets the new format and checksum, unless `keep_padding` is set.
-    Of an uncompressed tar, only the byte ranges of these images are read.
 
     Raises:
         UserError: an image changed or vanished after it was measured. With `skip_changed`, its row is skipped
@@ -145,17 +143,9 @@ def read_originals(
     def same(row: Row, record: Record) -> bool:
         return record.image is not None and hashlib.sha256(record.image).hexdigest() == row["sha256"]
 
-    left = {row["source"]: row for row in part.rows}
-    for name, data in read_members(source, part.shard, part.sources) if left else ():
-        if hashlib.sha256(data).hexdigest() != left[name]["sha256"]:
-            break
-        row = left.pop(name)
-        yield (row, data) if keep_padding else remove_padding(row, data)
-    if not left:
+    if not part.rows:
         return
-    part = ShardRows(part.shard, tuple(left.values()))
-    largest = max(row["bytes"] for row in part.rows)
-    records = read_pictures(source, part.shard, largest, part.sources)
+    records = read_images(source, part.shard, max(row["bytes"] for row in part.rows), part.sources)
     for row, record in match(part, records, same, "image", skip_changed=skip_changed):
         assert record.image is not None
         yield (row, record.image) if keep_padding else remove_padding(row, record.image)

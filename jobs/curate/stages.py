@@ -11,11 +11,12 @@ changes during the run is also `errored`, with the reason `source_changed`, but 
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Iterable, Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field, replace
 from functools import partial
 from itertools import islice
-from typing import Any, cast
+from typing import Any, NamedTuple, cast
 
 import pyarrow as pa
 import pyarrow.compute as pc
@@ -39,7 +40,6 @@ from nextscale.jobs.common.runtime.attempts import (
     die,
     new_session,
 )
-from nextscale.jobs.common.runtime.earlier import ROW_RANGES, Earlier, earlier_row_ranges
 from nextscale.jobs.common.runtime.unit_progress import count_reused, track
 from nextscale.jobs.common.runtime.units import TRIES_IF_COUNTED, Unit, run_units
 from nextscale.jobs.curate.catalogue import (
@@ -54,16 +54,24 @@ from nextscale.jobs.curate.catalogue import (
     reject,
     rejected_before,
 )
-from nextscale.jobs.curate.forgotten import REASON, ForgottenImages, read_signatures, rename_embedded
-from nextscale.jobs.curate.once import Work, once
-from nextscale.jobs.curate.record_keys import hash_record
-from nextscale.jobs.curate.unchanged import RANGE, Rows, UnchangedFiles, join_rows
+from nextscale.jobs.curate.forgotten import REASON, ForgottenImages, read_signatures
+from nextscale.jobs.curate.unchanged import KEYS, UnchangedRecords, hash_record
 from nextscale.jobs.curate.unchanged import SUFFIX as SUFFIX
-from nextscale.jobs.ingest.sources import AnyRecord, Record, VideoRecord
+from nextscale.jobs.ingest.sources import AnyRecord, VideoRecord, has_content
+from nextscale.jobs.ingest.sources.drafts import Draft
+from nextscale.jobs.ingest.sources.file_keys import FileKeys
+from nextscale.jobs.ingest.sources.importing import hash_job, split_large_files
 from nextscale.jobs.ingest.sources.listings.changed_files import is_missing_file, make_changed_record
 from nextscale.jobs.ingest.sources.places import video_of
-from nextscale.jobs.ingest.sources.selection.rows import has_content
-from nextscale.jobs.ingest.sources.shards import Shard, publish_shards, read_shards, without_versions
+from nextscale.jobs.ingest.sources.read import erase_records, import_drafts, load_records, read_records
+from nextscale.jobs.ingest.sources.settings import Source
+from nextscale.jobs.ingest.sources.shards import (
+    Shard,
+    get_listed_name,
+    publish_shards,
+    read_shards,
+    without_versions,
+)
 
 _SPLIT = pa.field(SPLIT, pa.string())
 
@@ -75,11 +83,9 @@ class Measures[R: AnyRecord]:
     """The functions and the schema that define how one family's records are read and measured."""
 
     record: type[R]
-    read: Callable[[Shard], Iterator[R]]
-    """A function that yields a shard's records one at a time, in a fixed order.
-
-    It must not decode anything, because the whole shard is given up if reading crashes the workers.
-    """
+    source: Source
+    max_bytes: int
+    """The size above which an image, a video or a text is rejected without being read."""
     row: Callable[[R, Shard], Row]
     """A function that measures a record and returns its catalogue row.
 
@@ -99,10 +105,14 @@ class Measures[R: AnyRecord]:
     """Further columns, which are stored only if some row has a value. Other outputs then keep their bytes."""
     complete: Callable[[Iterable[Row]], Iterable[Row]] = lambda rows: rows
     """A function that adds the measures which are faster to compute for many rows at once."""
-    find_earlier: Callable[[R, int], list[Row] | None] = lambda _record, _key: None
-    """A function that returns a record's rows in an earlier output, given its `hash_record`, or else None."""
-    split_shards: Callable[[list[Shard], str | None], list[Shard]] = lambda shards, _cache: shards
-    """A function that splits a drop's listed shards for this and later stages, given the home's cache."""
+
+    def import_shard(self, shard: Shard, key: int | None) -> Iterator[Draft]:
+        """Yield a shard's drafts. Nothing is decoded, because a crash here gives up the whole shard."""
+        return import_drafts(self.source, shard, self.max_bytes, key)
+
+    def read(self, shard: Shard) -> Iterator[R]:
+        """Yield a shard's records one at a time, in a fixed order, without storing anything."""
+        return cast(Iterator[R], read_records(self.source, shard, self.max_bytes))
 
     @property
     def full_schema(self) -> pa.Schema:
@@ -130,20 +140,21 @@ def measure(
         spec = spec.model_copy(update={"cache": None, "earlier": ()})
     output = Output(spec.output)
     ((folder,),) = spec.inputs.values()
-    shards = measures.split_shards(read_shards(folder), spec.cache)
-    takedowns = storage.sha256(spec.forgotten) if spec.forgotten and spec.cache else ""
+    shards = split_large_files(spec, report, measures.source, read_shards(folder), measures.max_bytes)
     images = ForgottenImages(read_signatures(spec.forgotten)) if spec.forgotten else None
-    measured = earlier_row_ranges(spec.earlier, is_cheap=measures.record is Record)
-    measures = replace(measures, find_earlier=partial(_find_earlier, measured, images))
     if images:
         measures = replace(measures, row=partial(_measure_unless_forgotten, measures, images))
     is_counted = all(shard.records for shard in shards)
     units = [Unit(shard.name, shard, shard.records if is_counted else 1) for shard in shards]
-    session = new_session()
-    work = once(spec, partial(measure_shard, output=output, measures=measures, session=session))
-    if spec.cache:
-        unchanged = UnchangedFiles(spec, measures.record, measures.full_schema, takedowns, images)
-        work = partial(_update_shard, output, measures, session, unchanged, work)
+    unchanged = UnchangedRecords(spec, measures.record, measures.full_schema, images)
+    work = partial(
+        measure_shard,
+        output=output,
+        measures=measures,
+        session=new_session(),
+        unchanged=unchanged,
+        salt=hash_job(spec),
+    )
     counted = noun if is_counted else "shards"
     receipts = run_units(output, units, work, report, spec.resources, noun=counted, tries=TRIES_IF_COUNTED)
     close_attempts(output, report)
@@ -153,6 +164,7 @@ def measure(
     _check_errors(output, receipts, catalogue, noun, report)
     if images:
         _report_recognised(catalogue, images, report)
+        _erase_forgotten(catalogue, measures.source, shards)
     published = [
         output.publish_table(CATALOGUE, catalogue),
         publish_shards(output, without_versions(shards)),
@@ -228,119 +240,132 @@ def _check_errors(
     raise UserError(what, first["source"], "Fix the cause and run again")
 
 
-def _update_shard(
+def measure_shard(
+    unit: Unit[Shard],
     output: Output,
     measures: Measures[Any],
     session: str,
-    unchanged: UnchangedFiles,
-    read_all: Work,
-    unit: Unit[Shard],
+    unchanged: UnchangedRecords | None = None,
+    salt: str = "",
 ) -> Receipt:
-    """Publish a shard's table, reading only the files that have no earlier rows.
-
-    `read_all` processes the shard instead if none of its files is known, or if a worker has crashed on it.
-    """
-    bundles, receipt = unchanged.split(unit.payload), None
-    reused = unchanged.find(bundles)
-    if reused and not (attempts := Attempts(output, unit.name, session)).died_before:
-        parts: dict[int, Rows] | None = reused
-        if others := [number for number in range(len(bundles.keys)) if number not in reused]:
-            attempts.begin("shard")
-            new = _measure_span(measures, bundles.select(others))
-            spans = bundles.locate_rows(new["source"].to_pylist())
-            parts = None if spans is None else reused | {at: Rows(new, span) for at, span in spans.items()}
-        if parts:
-            count_reused(sum(len(rows.span) for rows in reused.values()))
-            table = join_rows((parts[number] for number in sorted(parts)), unit.name)
-            receipt = _publish_shard(unit, output, measures, table)
-    if receipt is None:
-        receipt, reused = read_all(unit), {}
-    unchanged.remember(bundles, reused, receipt)
-    return receipt
-
-
-def measure_shard(unit: Unit[Shard], output: Output, measures: Measures[Any], session: str) -> Receipt:
-    """Measure the records of one shard and publish their table."""
-    attempts = Attempts(output, unit.name, session)
-    if attempts.died_before:
+    """Import the records of one shard, measure those that are not `unchanged`, and publish their table."""
+    shard, attempts = unit.payload, Attempts(output, unit.name, session)
+    keys = FileKeys(measures.source, shard, salt)
+    work = _ShardWork(measures, shard, unchanged, keys, keys.hash_shard())
+    if died_before := attempts.died_before:
         table = pa.concat_tables(
-            _measure_isolating_crashes(unit, output, measures, attempts), promote_options="default"
+            _measure_isolating_crashes(work, output, attempts), promote_options="default"
         )
+    elif unchanged and (table := unchanged.find_shard(work.key, shard.name)) is not None:
+        count_reused(len(table))
     else:
         attempts.begin("shard")
-        table = _measure_span(measures, unit.payload)
-    return _publish_shard(unit, output, measures, table)
+        table = work.measure_span()
+    row_keys = table[KEYS.name].to_pylist()
+    table = drop_empty_columns(
+        table.drop_columns(KEYS.name), [SPLIT, *(one.name for one in measures.optional)]
+    )
+    entry, counts = output.publish_table(f"data/{unit.name}{SUFFIX}", table), count_rows(_set_status(table))
+    if unchanged:
+        is_whole = not (counts.errored or died_before or work.key in work.changed)
+        unchanged.remember(entry.sha256, row_keys, work.key if is_whole else None)
+    return Receipt(unit=unit.name, files=(entry,), counts=counts)
 
 
-def _publish_shard(unit: Unit[Shard], output: Output, measures: Measures[Any], table: pa.Table) -> Receipt:
-    ranges = [[one[0], start, one[1]] for start, one in enumerate(table[RANGE.name].to_pylist()) if one]
-    table = table.drop_columns(RANGE.name)
-    table = drop_empty_columns(table, [SPLIT, *(field.name for field in measures.optional)])
-    entry = output.publish_table(f"data/{unit.name}{SUFFIX}", table)
-    counts = count_rows(_set_status(table))
-    return Receipt(unit=unit.name, files=(entry,), counts=counts, metadata={ROW_RANGES: ranges})
+@dataclass
+class _ShardWork:
+    """The measuring of one shard. `key` is the key of all its files, if it has one."""
+
+    measures: Measures[Any]
+    shard: Shard
+    unchanged: UnchangedRecords | None
+    keys: FileKeys
+    key: int | None
+    changed: set[int] = field(default_factory=set)
+    """The keys whose files have changed while they were read."""
+
+    def measure_span(self, start: int = 0, end: int | None = None) -> pa.Table:
+        """Measure the records from index `start` to `end`, without holding all their media in memory."""
+        measures, read = self.measures, [self.key] if self.key else []
+        drafts = islice(measures.import_shard(self.shard, self.key), start, end)
+        found: deque[_Found] = deque()  # The loading runs ahead of the measuring.
+
+        def iter_needed() -> Iterator[Draft]:
+            for draft in drafts:
+                found.append(self._look_up(draft))
+                yield Draft(draft.record) if found[-1].rows else draft
+
+        def iter_rows() -> Iterator[Row]:
+            for record in track(load_records(measures.source, self.shard, iter_needed(), measures.max_bytes)):
+                files, rows, content = found.popleft()
+                if not rows:
+                    read.extend(filter(None, [files]))
+                    rows, content = self._reuse_or_measure(record)
+                else:
+                    count_reused(len(rows))
+                is_reusable = ERRORED.isdisjoint(row.get("reason") for row in rows)
+                for number, row in enumerate(rows):
+                    keys = [len(rows), content, files] if is_reusable and not number else None
+                    yield row | {"shard": self.shard.name, KEYS.name: keys}
+
+        rows = list(measures.complete(iter_rows()))
+        self.changed |= self.keys.find_changed(read) if self.unchanged else set()
+        for keys in (row[KEYS.name] for row in rows if self.changed and row[KEYS.name]):
+            keys[2] = None if keys[2] in self.changed else keys[2]
+        return pa.Table.from_pylist(rows, schema=measures.full_schema.append(KEYS))
+
+    def _look_up(self, draft: Draft) -> _Found:
+        if not (self.unchanged and (files := self.keys.hash_draft(draft))):
+            return _Found(None, [], None)
+        return _Found(files, *self.unchanged.find_rows(files, draft.record, is_loaded=False))
+
+    def _reuse_or_measure(self, record: AnyRecord) -> tuple[list[Row], int | None]:
+        """Return a loaded record's rows, with the key of its content if they may be reused by that key."""
+        key = hash_record(record, self.shard.part)
+        if self.unchanged and (rows := self.unchanged.find_rows(key, record, is_loaded=True)[0]):
+            count_reused(len(rows))
+            return rows, key
+        rows = list(_measure_record(self.measures, record, self.shard))
+        # Only a video is read again while it is measured, so its file may have changed since the hash.
+        has_changed = isinstance(record, VideoRecord) and hash_record(record, self.shard.part) != key
+        return rows, None if has_changed or any(row.get("reason") == REASON for row in rows) else key
 
 
-def _measure_isolating_crashes(
-    unit: Unit[Shard], output: Output, measures: Measures[Any], attempts: Attempts
-) -> list[pa.Table]:
+class _Found(NamedTuple):
+    """The key of a draft's files, with any earlier rows and the key of their content."""
+
+    files: int | None
+    rows: list[Row]
+    content: int | None
+
+
+def _erase_forgotten(catalogue: pa.Table, source: Source, shards: list[Shard]) -> None:
+    """Delete what the import has copied of the records that were taken down."""
+    rows = catalogue.filter(pc.equal(catalogue["reason"], REASON))
+    names = frozenset(map(video_of, rows["source"].to_pylist()))
+    affected = set(rows["shard"].to_pylist()) if len(rows) else set()
+    for shard in {get_listed_name(one.name): one for one in shards if one.name in affected}.values():
+        erase_records(source, shard, names)
+
+
+def _measure_isolating_crashes(work: _ShardWork, output: Output, attempts: Attempts) -> list[pa.Table]:
     """Measure a shard on which a worker crashed earlier, isolating the records that cause crashes."""
-    shard = unit.payload
+    shard, measures = work.shard, work.measures
     if attempts.deaths_in_a_row("read") >= DEATHS_OF_ONE:
         # The name includes the shard, because one file can have several unreadable shards.
         place = f"{shard.files[0].uri}#{shard.name}-unread"
         lost = (f"{place}-{number:09d}" for number in range(max(1, shard.records)))
         return [_make_crashed_rows(measures, shard, lost, "reading the shard")]
     attempts.begin("read")
-    sources = [record.source for record in measures.read(shard)]
+    sources = [draft.record.source for draft in measures.import_shard(shard, work.key)]
     return attempts.work(
         Span(0, len(sources)),
-        Parts(output, unit.name, _identity, _identity),
-        lambda span: _measure_span(measures, shard, span.start, span.end),
+        Parts(output, shard.name, _identity, _identity),
+        lambda span: work.measure_span(span.start, span.end),
         lambda span: _make_crashed_rows(
             measures, shard, iter(sources[span.start : span.end]), "measuring it alone"
         ),
     )
-
-
-def _measure_span(measures: Measures[Any], shard: Shard, start: int = 0, end: int | None = None) -> pa.Table:
-    """Measure a shard's records from index `start` to `end`, without holding them all in memory."""
-    records = islice(measures.read(shard), start, end)
-    rows = (row for record in track(records) for row in _reuse_or_measure(measures, record, shard))
-    return pa.Table.from_pylist(list(measures.complete(rows)), schema=measures.full_schema.append(RANGE))
-
-
-def _reuse_or_measure(measures: Measures[Any], record: AnyRecord, shard: Shard) -> list[Row]:
-    """Return a record's rows from an earlier output if the record is unchanged, or else measure it."""
-    key = hash_record(record, shard.part)
-    if key is not None and (earlier := measures.find_earlier(record, key)):
-        rows = [row | {"shard": shard.name} for row in earlier]
-        count_reused(len(rows))
-    else:
-        rows = list(_measure_record(measures, record, shard))
-        # Only a video is read again while it is measured, so its file may have changed since the hash.
-        if isinstance(record, VideoRecord) and hash_record(record, shard.part) != key:
-            return rows
-    if key is not None and rows and all(row.get("reason") not in (*ERRORED, REASON) for row in rows):
-        rows[0][RANGE.name] = [key, len(rows)]
-    return rows
-
-
-def _find_earlier(
-    earlier: Earlier[list[Row]], images: ForgottenImages | None, record: AnyRecord, key: int
-) -> list[Row] | None:
-    """Return a record's rows in an earlier output under its current name, unless it was taken down."""
-    if not (rows := earlier.get(key)):
-        return None
-    name = rows[0]["source"]
-    name = name if name == record.source else video_of(name)
-    if name != record.source:
-        # The sample id and the detail of an unusable record may depend on its name.
-        if any(row["reason"] not in (None, REASONS[TEST]) for row in rows):
-            return None
-        rows = [row | {"source": record.source + row["source"].removeprefix(name)} for row in rows]
-        rows = [rename_embedded(row, name, record.source) for row in rows]
-    return None if images and any(images.has(row, record) for row in rows) else rows
 
 
 def _measure_record(measures: Measures[Any], record: AnyRecord, shard: Shard) -> Iterator[Row]:
@@ -410,7 +435,7 @@ def _make_crashed_rows(measures: Measures[Any], shard: Shard, sources: Iterator[
     detail = f"{DEATHS_OF_ONE} workers died while {doing}; a worker with more memory may succeed"
     lost = (measures.record(source, reason=WORKER_DIED, detail=detail) for source in sources)
     rows = [measures.row(record, shard) for record in lost]
-    return pa.Table.from_pylist(rows, schema=measures.full_schema.append(RANGE))
+    return pa.Table.from_pylist(rows, schema=measures.full_schema.append(KEYS))
 
 
 def _identity(table: pa.Table) -> pa.Table:

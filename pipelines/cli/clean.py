@@ -72,7 +72,8 @@ def clean(
     name, with its tokenizer, its evaluations, the models that it started from, and the data that `trace`
     needs. A model that `nextscale label --pin` has pinned is never removed, and neither are its checkpoints.
     Images that outputs share stay as long as any kept output uses them. The latents that a GPU has cached are
-    removed, and so are the Dagster runs of removed outputs.
+    removed, and so are the imported records of files that have changed, and the Dagster runs of removed
+    outputs.
 
     While a source cannot be read, as on an unplugged disk, the home keeps its last copy of each of that
     source's records, with every option except `--delete-last-copies`.

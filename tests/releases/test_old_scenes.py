@@ -7,6 +7,7 @@ from pathlib import Path
 import pytest
 
 from nextscale.infra.errors import UserError
+from nextscale.jobs.ingest.sources.read import read_records
 from nextscale.jobs.sample_data.scenes import source as scenes
 from nextscale.pipelines.project import load_recipe
 
@@ -30,7 +31,7 @@ def sources(number, *overrides):
 def test_records_are_those_of_the_release(number, family, text, first, second):
     source = sources(number, f"sources.{family}={text}").given()[family]
     (shard,) = scenes.list_shards(source, [])
-    rows = [asdict(record) for record in scenes.read(source, shard, 10**9, None)]
+    rows = [asdict(record) for record in read_records(source, shard, 10**9)]
     newer = ("split", "cells", *(["group"] if family == "edit" else []))  # The checksums lack these fields.
     assert {row.pop(name) for row in rows for name in newer} == {None}
     records = [list(row.values()) for row in rows]

@@ -31,7 +31,6 @@ from nextscale.jobs.curate.forgotten import EMBEDDED_IMAGES, name_embedded
 from nextscale.jobs.curate.pictures.measures import compute_signature
 from nextscale.jobs.curate.stages import Measures, measure
 from nextscale.jobs.ingest.sources import EditRecord
-from nextscale.jobs.ingest.sources.read import read_edits
 from nextscale.jobs.ingest.sources.shards import Shard
 
 FAMILY: Final = "edit"
@@ -88,7 +87,8 @@ def measures(settings: EditScoreSettings) -> Measures[EditRecord]:
     source, limits = settings.source, settings.limits
     return Measures(
         EditRecord,
-        lambda shard: read_edits(source, shard, limits.max_bytes),
+        source,
+        limits.max_bytes,
         lambda record, shard: score_row(record, shard, limits),
         SCORES_SCHEMA,
         (*THUMBNAILS, EMBEDDED_IMAGES.name),

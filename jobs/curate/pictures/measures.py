@@ -40,8 +40,6 @@ from nextscale.jobs.curate.pictures.looks import LUMINANCE_SIDE as LUMINANCE_SID
 from nextscale.jobs.curate.pictures.settings import ScoreSettings
 from nextscale.jobs.curate.stages import SUFFIX, Measures
 from nextscale.jobs.ingest.sources import Record
-from nextscale.jobs.ingest.sources.large_files import split_large_files
-from nextscale.jobs.ingest.sources.read import read_pictures
 from nextscale.model.images.encoding import encode_image
 
 Pixels = npt.NDArray[np.uint8]
@@ -194,14 +192,12 @@ def measures(settings: ScoreSettings, earlier: Sequence[str] = ()) -> Measures[R
     known = earlier_rows(earlier, SUFFIX, "sha256", is_cheap=True)
     return Measures(
         Record,
-        lambda shard: read_pictures(settings.source, shard, settings.max_bytes),
+        settings.source,
+        settings.max_bytes,
         lambda record, shard: score_row(record, shard.name, settings.max_bytes, settings.max_pixels, known),
         SCORES_SCHEMA,
         HIDDEN,
         optional=(UNPADDED_BOX,),
-        split_shards=lambda shards, cache: split_large_files(
-            settings.source, shards, settings.max_bytes, cache
-        ),
     )
 
 

@@ -20,6 +20,7 @@ import pyarrow.compute as pc
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import families_with_records
 from nextscale.infra.files import storage
+from nextscale.infra.files.caches import write_entry
 from nextscale.infra.job import JobSpec, commit
 from nextscale.infra.outputs.catalogue import CATALOGUE, MEASURED_FIELDS, PLUGIN_FAILED, count_rows
 from nextscale.infra.outputs.manifest import Manifest, Output, Receipt, digest
@@ -45,12 +46,12 @@ from nextscale.jobs.curate.catalogue import (
     read_parts,
     reject,
 )
-from nextscale.jobs.curate.once import _run_cached
 from nextscale.jobs.curate.originals import Row, ShardRows, cut, plan_units
 from nextscale.jobs.curate.scores.builtin_settings import Unsafe, Watermark
 from nextscale.jobs.curate.scores.inputs import OTHER_FRAMES, Item, read_items
 from nextscale.jobs.curate.scores.settings import PerRecordSettings, score_name
 from nextscale.jobs.curate.show import show
+from nextscale.jobs.ingest.fetch.rounds import Pointer, read_pointer
 from nextscale.jobs.ingest.sources import UNREADABLE
 from nextscale.jobs.ingest.sources.shards import read_shards
 
@@ -301,3 +302,18 @@ def _outcome(columns: list[str], value: Any) -> Row:
     if isinstance(value, DecodeError):
         return {"reason": PLUGIN_FAILED, "detail": f"the image cannot be decoded: {value.detail}"}
     return dict(zip(columns, value if isinstance(value, tuple) else (value,), strict=False))
+
+
+def _run_cached(place: str, output: Output, work: Callable[[], Receipt]) -> Receipt:
+    """Copy the result that the pointer file at `place` refers to, or run `work` and write that pointer."""
+    if (made := read_pointer(place)) is not None:
+        found = [(file, storage.join(made.output, file.path)) for file in made.receipt.files]
+        # Reuse the result only if the copied files still match their entries in the receipt.
+        if all(output.publish(file.path, storage.read_bytes(uri), file.rows) == file for file, uri in found):
+            count_reused(made.receipt.counts.total)
+            return made.receipt
+    receipt = work()
+    if not receipt.counts.errored:  # A retry may succeed, so such a result is not cached.
+        pointer = Pointer(output=storage.way(place, output.uri), receipt=receipt)
+        write_entry(place, pointer.model_dump_json().encode())
+    return receipt

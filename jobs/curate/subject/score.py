@@ -19,10 +19,9 @@ from nextscale.jobs.curate.pictures import measures as pictures
 from nextscale.jobs.curate.pictures.settings import ScoreSettings
 from nextscale.jobs.curate.stages import Measures, measure
 from nextscale.jobs.curate.subject.folder_names import name_subject
-from nextscale.jobs.ingest.sources import STATED_SUBJECT, Record
+from nextscale.jobs.ingest.sources import STATED_SUBJECT, Record, canonical
 from nextscale.jobs.ingest.sources.settings import FolderSource, part_of
 from nextscale.jobs.ingest.sources.shards import Shard
-from nextscale.jobs.ingest.sources.tabular.values import canonical
 
 SCHEMA = pictures.SCORES_SCHEMA.append(pa.field("group", pa.string()))
 

@@ -22,8 +22,6 @@ from nextscale.jobs.curate.text.dialogue_copies import SENTENCES, hash_sentences
 from nextscale.jobs.curate.text.measures import measure_texts
 from nextscale.jobs.curate.text.settings import TextScoreSettings
 from nextscale.jobs.ingest.sources import ChatRecord, TextRecord
-from nextscale.jobs.ingest.sources.large_files import split_large_files
-from nextscale.jobs.ingest.sources.read import read_texts
 
 FAMILY: Final = "text"
 
@@ -73,13 +71,11 @@ def measures(settings: TextScoreSettings) -> Measures[TextRecord]:
     """Bundle the reader, the measuring function and the schema with which a stage measures texts."""
     return Measures(
         TextRecord,
-        lambda shard: read_texts(settings.source, shard, settings.max_bytes),
+        settings.source,
+        settings.max_bytes,
         lambda record, shard: _describe_record(record, shard.name, shard.part),
         SCORES_SCHEMA,
         complete=_add_measures,
-        split_shards=lambda shards, cache: split_large_files(
-            settings.source, shards, settings.max_bytes, cache
-        ),
         optional=_DIALOGUE_FIELDS,
     )
 

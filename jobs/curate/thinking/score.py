@@ -21,7 +21,7 @@ from nextscale.jobs.curate.pictures import measures as pictures
 from nextscale.jobs.curate.pictures.settings import ScoreSettings
 from nextscale.jobs.curate.stages import Measures, measure
 from nextscale.jobs.curate.thinking.documents import triplet_id
-from nextscale.jobs.ingest.sources import Record
+from nextscale.jobs.ingest.sources import Record, canonical
 from nextscale.jobs.ingest.sources.settings import (
     PluginSource,
     Source,
@@ -30,7 +30,6 @@ from nextscale.jobs.ingest.sources.settings import (
     part_of,
 )
 from nextscale.jobs.ingest.sources.shards import Shard
-from nextscale.jobs.ingest.sources.tabular.values import canonical
 
 SCHEMA = pa.schema(
     [

@@ -23,10 +23,8 @@ from nextscale.jobs.curate.texts.findings import FIELDS, Findings
 from nextscale.jobs.curate.understanding import FAMILY
 from nextscale.jobs.curate.understanding.settings import CheckDialoguesSettings
 from nextscale.jobs.ingest.sources import IMAGE_MARK, DialogueRecord
-from nextscale.jobs.ingest.sources.large_files import split_large_files
-from nextscale.jobs.ingest.sources.mapped.turns import merge_system_prompt, validate_turns
-from nextscale.jobs.ingest.sources.read import read_dialogues
 from nextscale.jobs.ingest.sources.shards import Shard
+from nextscale.jobs.ingest.sources.turns import merge_system_prompt, validate_turns
 
 _PICTURE = pa.struct(
     [("sha256", pa.string()), ("format", pa.string()), ("width", pa.int32()), ("height", pa.int32())]
@@ -53,13 +51,11 @@ def run(spec: JobSpec[CheckDialoguesSettings], report: Reporter) -> Manifest:
     settings = spec.settings
     measures = Measures(
         DialogueRecord,
-        lambda shard: read_dialogues(settings.source, shard, settings.max_bytes),
+        settings.source,
+        settings.max_bytes,
         lambda record, shard: _row(record, shard, settings.max_pixels, settings.check_texts),
         SCHEMA,
         hidden=(PIXEL_HASH.name, EMBEDDED_IMAGES.name),
-        split_shards=lambda shards, cache: split_large_files(
-            settings.source, shards, settings.max_bytes, cache
-        ),
         optional=(PIXEL_HASH, EMBEDDED_IMAGES, *(FIELDS if settings.check_texts else ())),
     )
     catalogue, files = measure(spec, report, measures, "dialogues")

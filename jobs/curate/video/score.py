@@ -36,7 +36,6 @@ from nextscale.jobs.curate.video.rules import SOURCE_RULES
 from nextscale.jobs.curate.video.settings import SourceScores, VideoScoreSettings
 from nextscale.jobs.curate.video.show import show_clips
 from nextscale.jobs.ingest.sources import SpannedVideo, VideoRecord
-from nextscale.jobs.ingest.sources.read import read_videos
 from nextscale.jobs.ingest.sources.shards import Shard
 
 FAMILY: Final = "video"
@@ -98,11 +97,12 @@ def run(spec: JobSpec[VideoScoreSettings], report: Reporter) -> Manifest:
 
 def measures(settings: VideoScoreSettings) -> Measures[VideoRecord]:
     """Bundle the functions with which a stage reads videos, splits them into clips and measures the clips."""
-    read = partial(read_videos, settings.source, max_bytes=settings.max_bytes)
     fetch = fetching(settings.source, settings.max_bytes)
     clips = partial(clips_of, limits=settings.source_scores, fetch=fetch, crop_bars=settings.crop_bars)
     schema = CROPPED_SCHEMA if settings.crop_bars else SCHEMA
-    return Measures(VideoRecord, read, score_row, schema, HIDDEN, clips, OPTIONAL)
+    return Measures(
+        VideoRecord, settings.source, settings.max_bytes, score_row, schema, HIDDEN, clips, OPTIONAL
+    )
 
 
 def clips_of(

@@ -5,7 +5,6 @@ from __future__ import annotations
 import hashlib
 from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from functools import cache, partial
 
@@ -25,10 +24,10 @@ from nextscale.jobs.curate.stages import SUFFIX
 from nextscale.jobs.curate.web.cut import cut_page
 from nextscale.jobs.curate.web.score import FAMILY, PICTURE, Row, format_opening, hash_content
 from nextscale.jobs.curate.web.settings import PageLimits
-from nextscale.jobs.ingest.sources.listings.entries import with_facts
-from nextscale.jobs.ingest.sources.mapped.media import Loader, UnusableError
-from nextscale.jobs.ingest.sources.places import root_of_part
-from nextscale.jobs.ingest.sources.read import has_changed_files, read_pages
+from nextscale.jobs.ingest.sources import Record, list_images
+from nextscale.jobs.ingest.sources.drafts import Draft
+from nextscale.jobs.ingest.sources.places import place_of
+from nextscale.jobs.ingest.sources.read import has_changed_files, load_records, read_pages
 from nextscale.jobs.ingest.sources.settings import Source
 from nextscale.jobs.ingest.sources.shards import Shard
 
@@ -121,13 +120,10 @@ def _read_measured_texts(shard: Shard) -> defaultdict[str, list[bytes]]:
 
 
 def _read_listed_images(source: Source, shard: Shard, names: set[str]) -> Iterator[bytes]:
-    """Yield the readable files of a shard that have one of the names."""
-    root = root_of_part(source, shard.part)
-    for listed in shard.files:
-        if root and listed.uri in names:
-            file = with_facts(replace(listed, uri=root.place(listed.uri)), paths=[listed.uri])
-            with suppress(UnusableError):
-                yield Loader(root.folder, [file], file.bytes).read(listed.uri, file.bytes)
+    """Yield the readable files of a shard that have one of the names. The caller compares their checksums."""
+    files = (replace(file, uri=place_of(source, file.uri)) for file in shard.files if file.uri in names)
+    records = load_records(source, shard, (Draft(Record(file.uri), (file,)) for file in files), ANY_SIZE)
+    return (image for record in records if not record.reason for image in list_images(record))
 
 
 def _cut_text(row: Row, text: bytes) -> bytes | None:

@@ -27,7 +27,6 @@ from nextscale.jobs.curate.stages import Measures, measure
 from nextscale.jobs.curate.text import score as text_measures
 from nextscale.jobs.curate.text.measures import measure_texts
 from nextscale.jobs.ingest.sources import PageRecord
-from nextscale.jobs.ingest.sources.read import read_pages
 
 Row = dict[str, Any]
 
@@ -91,7 +90,8 @@ def run(spec: JobSpec[ScoreSettings], report: Reporter) -> Manifest:
     settings = spec.settings
     measures = Measures(
         PageRecord,
-        lambda shard: read_pages(settings.source, shard, settings.max_bytes),
+        settings.source,
+        settings.max_bytes,
         lambda page, shard: (
             measure_page(page, settings.max_pixels) | {"shard": shard.name, "subset": shard.part}
         ),

@@ -26,7 +26,7 @@ from nextscale.infra.reporter import Reporter
 from nextscale.jobs.common.runtime.ray_units import require_gpus
 from nextscale.jobs.common.runtime.units import Unit, run_units
 from nextscale.jobs.ingest.sources import RECORD_TYPES, AnyRecord
-from nextscale.jobs.ingest.sources.listings.uncounted_records import records_of
+from nextscale.jobs.ingest.sources.read import list_names
 from nextscale.jobs.ingest.sources.readers.plugin_reader import SUFFIX, as_table, sizes
 from nextscale.jobs.ingest.sources.readers.plugin_records import as_record
 from nextscale.jobs.ingest.sources.settings import FetchSettings, PluginSource, Source, part_of
@@ -96,7 +96,7 @@ def _import(unit: Unit[Shard], output: Output, source: Source, family: Family) -
                 what = f"the plug-in's first {len(names)} records are unusable, such as {unusable[0]}"
                 raise UserError(what, plugin.target, "Fix the plug-in")
     else:
-        names = [record.source for record in records_of(family, source, shard, None)]
+        names = list(list_names(source, shard))
     rows = [
         {
             "sample_id": sample_id(family, [name.encode()]),

@@ -38,7 +38,7 @@ from nextscale.jobs.ingest.sources.fetched import (
     picture_members,
     pictures_tar,
 )
-from nextscale.jobs.ingest.sources.read import has_changed_files, read_links, read_records
+from nextscale.jobs.ingest.sources.read import has_changed_files, list_names, read_links
 from nextscale.jobs.ingest.sources.selection.rows import NOT_SELECTED
 from nextscale.jobs.ingest.sources.settings import Fetch, PageSource, Source, fetch_of, part_of
 from nextscale.jobs.ingest.sources.shards import Shard
@@ -60,8 +60,7 @@ def fetch_shard(
     shard = unit.payload
     limits = fetch_of(part_of(source, shard.part))
     if limits is None:
-        # With a limit of 0 bytes, records come without their images, which later stages read.
-        listed = [Link(record.source) for record in read_records(family, source, shard, 0)]
+        listed = map(Link, list_names(source, shard))
         rows: list[Row] = [
             {"sample_id": _sample_id(family, link, ()), "source": link.source, "status": "kept"}
             for link in listed

@@ -1,7 +1,9 @@
 """This package lists raw datasets and reads them as streams of records. This file defines the record types.
 
-Read `read.py` first, which chooses the *reader* module for each kind of source in `settings.py`. Then read
-`discover.py`, which lists the sources of a recipe. The subpackages are these:
+Read `read.py` first, through which all other code gets its records. It chooses the *reader* module for each
+kind of source in `settings.py`, which gives *drafts* (`drafts.py`). `record_table.py` stores these, and
+`media.py` loads their images and videos. Then read `discover.py`, which lists the sources of a recipe. The
+subpackages are these:
 
 - `readers`, `mapped` and `published` read general formats, tables of any schema, and single datasets.
 - `pages` reads web pages, from Markdown and HTML files or from published tables.
@@ -27,6 +29,7 @@ Importing this package loads no torch, ray or cv2, because discovery runs inside
 
 from __future__ import annotations
 
+import json
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import Any, Literal, Self
@@ -307,3 +310,23 @@ def json_caption(value: object) -> tuple[str | None, str | None]:
 def is_text(value: object) -> bool:
     """Return whether a value is a string that UTF-8 can encode. JSON strings may hold lone surrogates."""
     return isinstance(value, str) and value.encode("utf-8", "replace").decode() == value
+
+
+def canonical(values: Mapping[str, Any]) -> str | None:
+    """Serialise a mapping as compact JSON with sorted keys. Return None if the mapping is empty."""
+    if not values:
+        return None
+    return json.dumps(values, ensure_ascii=False, sort_keys=True, separators=(",", ":"), allow_nan=False)
+
+
+def has_content(record: AnyRecord) -> bool:
+    """Return whether a record holds any image, video or text."""
+    return any(getattr(record, name) for name in empty_content(record))
+
+
+def empty_content(record: Selectable) -> dict[str, Any]:
+    """Return the changes that remove a record's images, video and text, as for any record with a reason."""
+    fields = dict.fromkeys(("image", "output", "video", "url", "text")) | dict.fromkeys(
+        ("inputs", "images", "turns", "spans", "slots"), ()
+    )
+    return {name: empty for name, empty in fields.items() if hasattr(record, name)}

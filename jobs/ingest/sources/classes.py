@@ -9,9 +9,9 @@ import json
 import re
 from collections.abc import Collection, Iterable, Sequence
 
+from nextscale.jobs.ingest.sources import canonical
 from nextscale.jobs.ingest.sources.selection.patterns import as_path
 from nextscale.jobs.ingest.sources.selection.split_names import find_split_folders, is_split, remove_keyword
-from nextscale.jobs.ingest.sources.tabular.values import canonical
 
 CLASS_NAME = "class_name"
 """The key of a record's metadata with the name of the class that its table or tar gives as a number."""

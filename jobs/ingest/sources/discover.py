@@ -407,8 +407,7 @@ def find_shards(recipe: Recipe, home: str | None, family: Family) -> list[Shard]
     folders = raw_outputs(recipe, home, family) if home else {}
     if home and folders and read_source_state(recipe, home, family).is_recorded("listed"):
         _log_stored_summaries(recipe, home, family)
-        stored = (shard for drop in _sort_drops(folders) for shard in read_shards(folders[drop]))
-        return [replace(shard, offsets_uri=None, home=None) for shard in stored]  # Readers write no cache.
+        return [shard for drop in _sort_drops(folders) for shard in read_shards(folders[drop])]
     return list_shards(family, recipe.sources.given()[family])
 
 

@@ -11,17 +11,23 @@ import io
 import json
 import tarfile
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping, Sequence
 from dataclasses import asdict, dataclass
+from itertools import groupby
+from operator import attrgetter
 from typing import Any
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.files.checked_tars import open_checked_tar
+from nextscale.infra.outputs.catalogue import SOURCE_CHANGED
 from nextscale.infra.outputs.manifest import read_table
-from nextscale.jobs.ingest.sources import Record, Selectable
+from nextscale.jobs.ingest.sources import Record, Selectable, canonical
+from nextscale.jobs.ingest.sources.drafts import Draft, list_urls
+from nextscale.jobs.ingest.sources.listings.changed_files import CHANGED_DETAIL
+from nextscale.jobs.ingest.sources.listings.entries import facts_of
+from nextscale.jobs.ingest.sources.places import Root
 from nextscale.jobs.ingest.sources.shards import Shard
-from nextscale.jobs.ingest.sources.tabular.values import canonical
 
 LEDGER, URL_LEDGER = ".ledger.parquet", ".urls.parquet"
 """The suffixes of a shard's download logs. One has a row per record, and one per URL of each web page."""
@@ -78,8 +84,30 @@ def pictures_tar(members: Mapping[str, bytes]) -> bytes:
     return buffer.getvalue()
 
 
+def add_downloads(
+    drafts: Iterator[Draft], shard: Shard, root: Root, wanted: frozenset[str] | None
+) -> Iterator[Draft]:
+    """Replace the URLs in a table's drafts by the images in the shard's tars, which are in the same order.
+
+    The drafts whose download was rejected are left out.
+    """
+    tars = Shard(shard.name, tuple(file for file in shard.files[1:] if "paths" not in facts_of(file)))
+    groups = (list(own) for _, own in groupby(iter_pictures(tars, 1 << 62, wanted), attrgetter("source")))
+    images = next(groups, None)
+    for draft in drafts:
+        if not (urls := list_urls(draft)):
+            yield draft
+        elif images and images[0].source == root.name(draft.record.source):
+            if json.loads(images[0].metadata or "{}").get("urls") == urls:
+                found = (one.image or b"" for one in images)
+                yield draft.with_media([next(found) if isinstance(one, str) else one for one in draft.media])
+            else:
+                yield draft.reject(SOURCE_CHANGED, CHANGED_DETAIL)
+            images = next(groups, None)
+
+
 def iter_pictures(
-    shard: Shard, max_bytes: int, wanted: frozenset[str] | None, verifies: bool = True
+    shard: Shard, max_bytes: int, wanted: Container[str] | None, verifies: bool = True
 ) -> Iterator[Record]:
     """Yield the image records in a shard's tars of downloads, restricted to `wanted` if that is given.
 

@@ -635,6 +635,8 @@ class Mmc4Source(PageTableSource):
 
 
 PageSource = PageFolderSource | PageTableSource
+LooseSource = FolderSource | PairsSource | PageFolderSource
+"""The kinds of source in which each record has files of its own, instead of being in a table or a tar."""
 
 
 # Tables whose columns the recipe maps to roles -----------------------------------------------

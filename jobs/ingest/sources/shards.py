@@ -43,9 +43,10 @@ _SCHEMA = pa.schema(
     ]
 )
 
-_OUTPUT = re.compile(r"(?P<home>.*)/(?:raw|curated)/(?P<family>\w+)(?:/[^/]+){1,2}/[0-9a-f]{16}")
+_OUTPUT = re.compile(r"(?P<home>.*)/(?:raw|curated)/\w+(?:/[^/]+){1,2}/[0-9a-f]{16}")
 """The pattern of an output folder with a listing."""
 
+_PIECE = re.compile(r"-[pr]\d{6,}\Z")
 _FORMAT_KEY = b"nextscale.format"
 _FORMAT = 2
 _SCHEMA_WITH_FACTS = _SCHEMA.append(pa.field("facts", pa.string())).with_metadata({_FORMAT_KEY: str(_FORMAT)})
@@ -69,8 +70,6 @@ class Shard:
     start: int = 0
     part: str = ""
     """The name of the mix's part that the shard belongs to. It is empty if the source is not a mix."""
-    offsets_uri: str | None = field(default=None, compare=False, repr=False)
-    """The cache file for the offsets in the shard's tar, if the shard was read from a listing in a home."""
     home: str | None = field(default=None, compare=False, repr=False)
     """The home from whose listing the shard was read, if any."""
 
@@ -122,20 +121,8 @@ def read_shards(folder: str) -> list[Shard]:
     shards, home = [], found["home"] if (found := _OUTPUT.fullmatch(folder)) else None
     for (name, part, records, start), group in groupby(rows, itemgetter("shard", "part", "records", "start")):
         files = tuple(map(_file, group))
-        shards.append(Shard(name, files, records, start, part, _locate_offsets(folder, files[0]), home))
+        shards.append(Shard(name, files, records, start, part, home))
     return shards
-
-
-def _locate_offsets(folder: str, file: FileInfo) -> str | None:
-    """Return the cache file for a source tar's offsets, given the output folder that lists the tar."""
-    if (
-        not file.uri.lower().endswith(".tar")
-        or storage.is_absolute(file.uri)
-        or not (found := _OUTPUT.fullmatch(folder))
-    ):
-        return None
-    name = digest([found["family"], file.uri, file.bytes])[:32]
-    return storage.join(found["home"], "cache/offsets-1", f"{name}.json")
 
 
 def _file(row: dict[str, Any]) -> FileInfo:
@@ -177,3 +164,13 @@ def without_versions(shards: Iterable[Shard]) -> list[Shard]:
     return [
         replace(shard, files=tuple(replace(file, version="") for file in shard.files)) for shard in shards
     ]
+
+
+def is_piece(shard: Shard) -> bool:
+    """Return whether a shard is a *piece*: a range of the rows of a large file, which one worker measures."""
+    return _PIECE.search(shard.name) is not None
+
+
+def get_listed_name(name: str) -> str:
+    """Return the name of the listed shard that a piece belongs to. Other shards' names stay as they are."""
+    return _PIECE.sub("", name)

@@ -3,8 +3,8 @@
 The formats are Parquet and Arrow (`tabular/columnar.py`), JSON, and delimited tables including Excel
 workbooks (`text_files/`). A kind of source only maps the cells of a `TableRow` to a record.
 
-A row's name is its file and its position: the index of the row in Parquet and Arrow, or else its offset in
-bytes. Names enter the ids of records, so they must never change.
+A row's name is its file and its position: the index of the row in Parquet, Arrow and workbooks, or else its
+offset in bytes. Names enter the ids of records, so they must never change.
 """
 
 from __future__ import annotations
@@ -182,9 +182,12 @@ def _delimited_rows(
     except WorkbookError as error:  # An unrelated workbook in a source's folder must not end the run.
         yield TableRow(0, f"{uri}#{0:012d}", reason="not_csv", detail=f"{error.what}. {error.fix}")
         return
-    for row in table.rows(start):
+    by_number = is_workbook(uri)  # Its offsets would depend on how each cell is written out.
+    for row in table.rows(0 if by_number else start):
         cells = {} if row.reason else {name: row.cells.get(name) or None for name in table.columns}
-        yield TableRow(row.offset, f"{uri}#{row.offset:012d}", cells, row.reason, row.problem)
+        position, digits = (row.number, 9) if by_number else (row.offset, 12)
+        if position >= start:
+            yield TableRow(position, f"{uri}#{position:0{digits}d}", cells, row.reason, row.problem)
 
 
 def _json_rows(

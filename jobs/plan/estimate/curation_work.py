@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+from nextscale.infra.families import SOURCE_SPECS
 from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.runtime.array_steps import UNIT_ROWS
 from nextscale.jobs.common.vlm.settings import Asked, OpenAiEndpoint
@@ -96,6 +97,8 @@ def estimate_curation(step: Step, found: Records, recipe: Recipe, rates: Rates) 
     # Whether such a step stores its images in its own folder depends on the amount of data.
     if observed and observed.bytes is not None and step.job not in _REUSE_IMAGES:
         size = observed.bytes * found.count
+    if step.key in {one.measuring_stage for one in SOURCE_SPECS.values()}:
+        stored += found.imported_kilobytes * 1e3
     return replace(work, bytes=size + stored * found.count), kept
 
 

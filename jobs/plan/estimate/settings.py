@@ -20,6 +20,8 @@ class Records(Section):
     """The mean number of text tokens in a record."""
     captioned: float = Field(default=0, ge=0, le=1)
     """The fraction of the images that have a caption, so that no model has to write one."""
+    imported_kilobytes: float = Field(default=0, ge=0)
+    """The mean kB of a record that the import copies: docs/reference/changing-data.md#the-import."""
     per_shard: float = Field(default=2000, ge=0)
     """The number of records per shard.
 

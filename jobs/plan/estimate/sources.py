@@ -8,7 +8,6 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
-from functools import partial
 from itertools import groupby, islice
 from operator import attrgetter
 from typing import TYPE_CHECKING, NamedTuple
@@ -47,7 +46,7 @@ The stride skips neighbouring images in a folder, which tend to be alike.
 """
 
 _MAX_BYTES = 1 << 30
-_SIZES = ("kilobytes", "megapixels", "text_tokens", "captioned")
+_SIZES = ("kilobytes", "megapixels", "text_tokens", "captioned", "imported_kilobytes")
 
 
 class Survey(NamedTuple):
@@ -149,15 +148,12 @@ def _survey_part(family: Family, source: Source, shards: list[Shard], text: Text
     count: float = sum(shard.records for shard in shards)
     if fetch_of(part_of(source, shards[0].part)):
         return Records(count=count or len(shards) * sum(1 for _ in read.read_links(source, shards[0])))
-    reader = partial(read.read_records, family)
     if uncounted := [shard for shard in shards if not shard.records]:
         # Archives do not state their record count. One is read, and the others are extrapolated from their
         # bytes.
         one = sorted(uncounted, key=_bytes)[len(uncounted) // 2]
-        count += sum(1 for _ in reader(source, one, _MAX_BYTES)) * sum(map(_bytes, uncounted)) / _bytes(one)
-    spread = spread_shards(shards, SHARDS)
-    sample = (record for shard in spread for record in islice(reader(source, shard, _MAX_BYTES), RECORDS))
-    sizes = [size for record in sample if (size := _sizes(record, text))]
+        count += sum(1 for _ in read.list_names(source, one)) * sum(map(_bytes, uncounted)) / _bytes(one)
+    sizes = [size for shard in spread_shards(shards, SHARDS) for size in _sample_sizes(source, shard, text)]
     found = Records(count=count, **dict(zip(_SIZES, np.mean(sizes, axis=0), strict=True)) if sizes else {})
     if not (sizes and family == BASE_FAMILY and isinstance(part_of(source, shards[0].part), FolderSource)):
         return found
@@ -171,8 +167,16 @@ def _bytes(shard: Shard) -> int:
     return max(1, sum(file.bytes for file in shard.files))
 
 
+def _sample_sizes(source: Source, shard: Shard, text: TextTokenizer) -> Iterator[tuple[float, ...]]:
+    """Yield the `_SIZES` of the usable records among the first of a shard."""
+    drafts = [draft.complete() for draft in islice(read.read_drafts(source, shard, _MAX_BYTES), RECORDS)]
+    for draft, record in zip(drafts, read.load_records(source, shard, drafts, _MAX_BYTES), strict=True):
+        if sizes := _sizes(record, text):
+            yield *sizes, read.count_copied_bytes(source, shard, draft) / 1e3
+
+
 def _sizes(record: AnyRecord, text: TextTokenizer) -> tuple[float, ...] | None:
-    """Return a record's `_SIZES`, or None if it cannot be read."""
+    """Return a record's `_SIZES` but the last, or None if it cannot be read."""
     from nextscale.jobs.curate.video.clips import open_video
 
     if record.reason is not None:

@@ -8,12 +8,14 @@ from __future__ import annotations
 import json
 from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import replace
+from functools import partial
 from itertools import count
 from typing import Any
 
 from nextscale.infra.files.storage import FileInfo
 from nextscale.infra.outputs.manifest import digest
-from nextscale.jobs.ingest.sources import EditRecord, Record, TextRecord, VideoRecord
+from nextscale.jobs.ingest.sources import EditRecord, Record, TextRecord, VideoRecord, canonical
+from nextscale.jobs.ingest.sources.drafts import Draft
 from nextscale.jobs.ingest.sources.settings import (
     DrawnForTests,
     SceneAlbumsSource,
@@ -23,7 +25,6 @@ from nextscale.jobs.ingest.sources.settings import (
     SceneVideosSource,
 )
 from nextscale.jobs.ingest.sources.shards import Shard
-from nextscale.jobs.ingest.sources.tabular.values import canonical
 from nextscale.jobs.sample_data.scenes.world import Scenes
 
 WANTED = "scenes"
@@ -68,34 +69,31 @@ def list_shards(source: AnyScenes, _files: Sequence[FileInfo]) -> list[Shard]:
     ]
 
 
-def read(
-    source: AnyScenes, shard: Shard, _max_bytes: int, wanted: frozenset[str] | None
-) -> Iterator[Record | EditRecord | VideoRecord | TextRecord]:
-    """Generate the records of a shard, or only those named in `wanted`.
+def read_drafts(source: AnyScenes, shard: Shard, _max_bytes: int) -> Iterator[Draft]:
+    """Yield a draft for each record of a shard. Finishing it generates the record."""
+    records = shard.records or min(source.shard_records, source.count - shard.start)
+    for index in range(shard.start, shard.start + records):
+        place = f"{shard.files[0].uri}#{index:09d}"
+        yield Draft(Record(place), finish=partial(_generate, place, index, source))
 
-    The `group` of an album image is its album.
-    """
+
+def _generate(place: str, index: int, source: AnyScenes) -> Draft:
+    """Generate one record. The `group` of an album image is its album."""
     # These imports are deferred, because discovery lists records without rendering any.
     from nextscale.jobs.sample_data.scenes import first_generator
     from nextscale.jobs.sample_data.scenes.texts import write_text
     from nextscale.jobs.sample_data.scenes.world import sample_scene
 
     scenes = first_generator.sample_scene if source.generator == 1 else sample_scene
-    records = shard.records or min(source.shard_records, source.count - shard.start)
-    for index in range(shard.start, shard.start + records):
-        place = f"{shard.files[0].uri}#{index:09d}"
-        if wanted is not None and place not in wanted:
-            continue
-        if isinstance(source, SceneTextsSource):
-            yield TextRecord(place, write_text(source.seed, index, scenes).text)
-        elif isinstance(source, SceneEditsSource):
-            yield _draw_edit(place, index, source, scenes)
-        elif isinstance(source, SceneVideosSource):
-            yield _draw_video(place, index, source)
-        elif isinstance(source, SceneAlbumsSource):
-            yield _draw_album_image(place, index, source)
-        else:
-            yield _draw_image(place, index, source)
+    if isinstance(source, SceneTextsSource):
+        return Draft(TextRecord(place, write_text(source.seed, index, scenes).text))
+    if isinstance(source, SceneEditsSource):
+        return Draft(_draw_edit(place, index, source, scenes))
+    if isinstance(source, SceneVideosSource):
+        return Draft(_draw_video(place, index, source))
+    if isinstance(source, SceneAlbumsSource):
+        return Draft(_draw_album_image(place, index, source))
+    return Draft(_draw_image(place, index, source))
 
 
 def scenes(
@@ -104,7 +102,7 @@ def scenes(
     """Yield the same records as `kind: scenes`, as an example of a source plug-in that generates its data."""
     source = ScenesSource(count=count, size=size, seed=seed, shard_records=-(-count // shards))
     for one in list_shards(source, ())[shard::shards]:
-        for record in read(source, one, 0, None):
+        for record in (draft.complete().record for draft in read_drafts(source, one, 0)):
             assert isinstance(record, Record)
             truth = json.loads(record.truth or "")
             yield {"name": record.source, "image": record.image, "caption": record.caption, "truth": truth}

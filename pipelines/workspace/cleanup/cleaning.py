@@ -21,6 +21,7 @@ from nextscale.pipelines.workspace.cleanup import disk_usage, image_usage
 from nextscale.pipelines.workspace.cleanup.disk_usage import Usage
 from nextscale.pipelines.workspace.cleanup.image_usage import ImageUsage
 from nextscale.pipelines.workspace.cleanup.needs import Needs
+from nextscale.pipelines.workspace.cleanup.record_tables import list_unused_tables
 from nextscale.pipelines.workspace.cleanup.removal import remove_outputs
 from nextscale.pipelines.workspace.cleanup.source_access import UnreadableSource
 from nextscale.pipelines.workspace.home import Workspace
@@ -110,7 +111,7 @@ class CleaningPlan:
 
 
 def _trim_file_versions(home: str) -> None:
-    """Delete the cached file stamps whose tables of measures are gone; see `curate/unchanged.py`."""
+    """Delete the indexes of records whose tables of measures are gone; see `curate/unchanged.py`."""
     kept = set[str]()
     for source in SOURCE_SPECS.values():
         for file in storage.list_files(storage.join(home, "curated", source.measuring_stage)):
@@ -119,7 +120,7 @@ def _trim_file_versions(home: str) -> None:
                     kept |= {
                         f"{one.sha256[:32]}.json" for one in read_manifest(file.uri.rpartition("/")[0]).files
                     }
-    for file in storage.list_files(storage.join(home, "cache/versions-1")):
+    for file in storage.list_files(storage.join(home, "cache/versions-2")):
         if file.uri.rpartition("/")[2] not in kept:
             storage.remove(file.uri)
 
@@ -150,7 +151,8 @@ def plan_cleaning(
     unwanted |= {one.place.folder for one in named}
     unwanted -= {one.place.folder for one in found if one.label.pinned}
     needs = Needs(workspace, [one for one in found if one.place.folder not in unwanted], given_up)
-    folders = needs.find_removable(usage.outputs)
+    tables = {one for one in usage.outputs if "/cache/records-1/" in one} - {*list_unused_tables(workspace)}
+    folders = [one for one in needs.find_removable(usage.outputs) if one not in tables]
     if needed := next((one for one in named if one.place.folder not in folders), None):
         what = (
             "the home's recipe uses it" if needed.stored.is_current else "a variant or another model needs it"

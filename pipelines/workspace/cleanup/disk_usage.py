@@ -20,6 +20,10 @@ from nextscale.pipelines.workspace.home import Workspace
 _FILE = re.compile(r"(?P<output>[^/]+/.+?/[0-9a-f]{16})/(?:(?P<part>checkpoints|exports)/step-[0-9-]+/)?")
 
 
+_RETIRED_CACHES = ("shards", "versions-1", "offsets-1", "pieces-1")
+"""The folders of `cache/` that older homes have, and that nothing reads."""
+
+
 @dataclass(frozen=True)
 class Usage:
     """The disk usage of a home in bytes, by folder.
@@ -50,7 +54,7 @@ class Usage:
 def usage_of(home: str) -> Usage:
     """Measure the disk usage of all outputs in a home, finished or not, by listing every file.
 
-    The latents that a GPU has cached count as one more output, which nothing needs.
+    The latents that a GPU has cached, each record table and each retired cache count as outputs too.
     """
     usage, holders = Usage(Counter(), Counter()), defaultdict(set)
     for area in AREAS:
@@ -64,8 +68,11 @@ def usage_of(home: str) -> Usage:
     for (_, size), folders in holders.items():
         if len(folders) > 1:
             usage.linked[frozenset(folders)] += size
-    if files := storage.list_files(latents := storage.join(home, "cache", GPU_LATENTS)):
-        usage.outputs[latents] = sum(file.bytes for file in files)
+    for cache in (storage.join(home, "cache", name) for name in (GPU_LATENTS, *_RETIRED_CACHES)):
+        for file in storage.list_files(cache):
+            usage.outputs[cache] += file.bytes
+    for file in storage.list_files(storage.join(home, "cache", "records-1")):
+        usage.outputs[file.uri.rpartition("/")[0]] += file.bytes
     return usage
 
 

@@ -44,6 +44,7 @@ from nextscale.jobs.ingest.sources.places import roots
 from nextscale.jobs.ingest.sources.survey.tree import HOME_AREAS
 from nextscale.pipelines.workspace.cleanup.disk_usage import require_idle
 from nextscale.pipelines.workspace.cleanup.needs import Needs
+from nextscale.pipelines.workspace.cleanup.record_tables import list_unused_tables
 from nextscale.pipelines.workspace.cleanup.removal import remove_outputs
 from nextscale.pipelines.workspace.cleanup.source_access import UnreadableSource
 from nextscale.pipelines.workspace.data.embeddings import CACHE as SEARCH_CACHE
@@ -51,7 +52,7 @@ from nextscale.pipelines.workspace.home import TRIAL_HOME, Workspace
 from nextscale.pipelines.workspace.models.resolve import stored_models
 
 _IMAGE_DATA = re.compile(
-    r"(curated|shared-images|tokens|packs|evals|cache/(latents|search)-1)/.*(?<!\.json)(?<!/manifest\.parquet)"
+    r"(curated|shared-images|tokens|packs|evals|cache/(latents|records|search)-1)/.*(?<!\.json)(?<!/manifest\.parquet)"
     r"|checkpoints/.*/pictures/.*"
 )
 """The pattern of the paths in a home whose old versions may have an image, its thumbnail or its tokens."""
@@ -101,6 +102,8 @@ def purge_home(workspace: Workspace, instance: dg.DagsterInstance) -> PurgeResul
         else:
             compact_images(home, min_used=1)
             unused = 0
+    for table in list_unused_tables(workspace):  # No catalogue may be left to name their forgotten records.
+        storage.remove(table)
     storage.remove(storage.join(home, SEARCH_CACHE))  # It has contact sheets of the images.
     storage.remove(storage.join(home, TRIAL_HOME))
     _forget_runs(instance, {workspace.project().namespace.key(place.asset.key) for place in touched})

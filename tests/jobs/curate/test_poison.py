@@ -5,6 +5,7 @@ from __future__ import annotations
 import os
 import signal
 from collections.abc import Iterator
+from dataclasses import dataclass
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -22,6 +23,7 @@ from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.runtime.attempts import Attempts, Parts, Span
 from nextscale.jobs.curate.stages import SUFFIX, Measures, measure
 from nextscale.jobs.ingest.sources import TextRecord
+from nextscale.jobs.ingest.sources.drafts import Draft
 from nextscale.jobs.ingest.sources.settings import SceneTextsSource
 from nextscale.jobs.ingest.sources.shards import Shard, publish_shards
 from nextscale.jobs.sample_data.scenes.source import list_shards
@@ -35,12 +37,17 @@ SCHEMA = pa.schema(
 )
 
 
-def read(shard: Shard, deadly: int | None) -> Iterator[TextRecord]:
-    """Texts that are their numbers; one of them cannot be read."""
-    for number in range(shard.start, shard.start + shard.records):
-        if number == deadly:
-            os.kill(os.getpid(), signal.SIGKILL)
-        yield TextRecord(f"text-{number:02d}", str(number))
+@dataclass(frozen=True)
+class Numbers(Measures[TextRecord]):
+    """The measures of texts that are their numbers. The text `deadly` cannot be read."""
+
+    deadly: int | None = None
+
+    def import_shard(self, shard: Shard, _key: int | None) -> Iterator[Draft]:
+        for number in range(shard.start, shard.start + shard.records):
+            if number == self.deadly:
+                os.kill(os.getpid(), signal.SIGKILL)
+            yield Draft(TextRecord(f"text-{number:02d}", str(number)))
 
 
 def row(record: TextRecord, _shard: Shard, harm: str) -> dict[str, Any]:
@@ -69,7 +76,8 @@ def split(record: TextRecord, harm: str) -> Iterator[TextRecord]:
 def measured(folder: Path, harm: str = "", deadly: int | None = None) -> tuple[Counts, list[dict[str, Any]]]:
     """The counts and the catalogue of a drop of three shards."""
     listing = Output(str(folder / "raw"))
-    publish_shards(listing, list_shards(SceneTextsSource(count=RECORDS, shard_records=SHARD), ()))
+    source = SceneTextsSource(count=RECORDS, shard_records=SHARD)
+    publish_shards(listing, list_shards(source, ()))
     spec = JobSpec[Section](
         asset="text/scored",
         fingerprint="f",
@@ -78,12 +86,14 @@ def measured(folder: Path, harm: str = "", deadly: int | None = None) -> tuple[C
         settings=Section(),
         resources=Resources(workers=2),
     )
-    measures = Measures(
+    measures = Numbers(
         TextRecord,
-        partial(read, deadly=deadly),
+        source,
+        100,
         partial(row, harm=harm),
         SCHEMA,
         split=partial(split, harm=harm),
+        deadly=deadly,
     )
     catalogue, files = measure(spec, SilentReporter(), measures, "texts")
     return commit(spec, files, count_rows(catalogue), {}).counts, catalogue.to_pylist()

@@ -6,6 +6,7 @@ import io
 import os
 import tarfile
 from collections import Counter
+from itertools import islice
 from pathlib import Path
 
 import numpy as np
@@ -31,8 +32,10 @@ from nextscale.jobs.curate.t2i import score as t2i
 from nextscale.jobs.curate.video import score as video
 from nextscale.jobs.curate.video.settings import SourceScores, VideoScoreSettings
 from nextscale.jobs.curate.web import score as web
+from nextscale.jobs.ingest.sources import record_table
 from nextscale.jobs.ingest.sources import settings as kinds
 from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.read import import_drafts
 from nextscale.jobs.ingest.sources.shards import publish_shards, read_shards
 
 
@@ -100,6 +103,7 @@ class Home:
     def update(self, job, source, **fields):
         """Measure again, compare the result with a first run's, and return the files that were opened."""
         updated, opened = self.measure(job, source, **fields), set(self.opened)
+        storage.remove(f"{self.folder}/cache/records-1")
         assert updated == self.measure(job, source, cache=None, earlier=(), **fields)
         assert set(self.opened) >= opened
         return opened
@@ -182,10 +186,20 @@ def test_a_rewritten_table_or_a_damaged_index_is_not_used(home):
     table = Path(home.outputs[-1], "data/000000.scores.parquet")
     table.write_bytes(table_bytes(read_table(str(table)).slice(1)))
     assert home.update(t2i, source) == {*photos(range(2))}
-    for index in home.folder.glob("cache/versions-1/*"):
-        index.write_bytes(index.read_bytes().replace(b",1,1]", b",0,1]"))
+    for index in home.folder.glob("cache/versions-2/*"):
+        index.write_bytes(index.read_bytes().replace(b"[1,1,", b"[0,1,"))
     home.put(photos([2]))
     assert home.update(t2i, source) == {*photos(range(3))}
+
+
+def test_a_copied_source_is_read_but_not_measured_again(home, monkeypatch):
+    source = kinds.FolderSource(uri=home.data)
+    home.put(photos(range(2)))
+    first = home.measure(t2i, source)
+    home.put(photos(range(2)))
+    monkeypatch.setattr(stages, "_measure_record", lambda *_: 1 / 0)
+    assert home.measure(t2i, source) == first
+    assert set(home.opened) == {*photos(range(2))}
 
 
 def forget(home, seed):
@@ -247,7 +261,67 @@ def test_an_archive_is_not_read_when_its_number_shifts(home, ending):
     home.put(archive(1))
     home.measure(t2i, source)
     home.put(archive(0))
+    storage.remove(f"{home.folder}/cache/records-1")  # Its measures alone must spare the archive.
     assert home.update(t2i, source) == {f"0.{ending}"}
+
+
+def test_an_edited_list_opens_only_the_images_of_its_changed_rows(home):
+    source = kinds.ImageTableSource(uri=home.data, columns={"image": "file", "caption": "text"})
+    home.put({f"{n}.png": image(n) for n in range(3)} | {"a.csv": b"file,text\n1.png,a cat\n2.png,a dog\n"})
+    home.measure(t2i, source)
+    home.put({"a.csv": b"file,text\n0.png,a hen\n1.png,a cat\n2.png,a fox\n"})
+    assert home.update(t2i, source) == {"a.csv", "0.png", "2.png"}
+
+
+def write_packed(home, ending, numbers=range(3)):
+    """Write a file whose images cannot be referenced in place, and return its source."""
+    table = pa.table({"image": list(map(image, numbers)), "caption": [f"photo {n}" for n in numbers]})
+    home.put({f"0.{ending}": table_bytes(table) if ending == "parquet" else tar_of(photos(numbers), "w:gz")})
+    return (kinds.ParquetSource if ending == "parquet" else kinds.WebDatasetSource)(uri=home.data)
+
+
+def read_measured(home, source):
+    rows = [row for row in read_catalogue(home.outputs[-1]).to_pylist() if not row["reason"]]
+    home.opened.clear()
+    return [
+        data for _, data in read_originals(ShardRows(*read_shards(home.outputs[-1]), tuple(rows)), source)
+    ]
+
+
+def list_copies(home):
+    tables = (read_table(str(path), ["media"]) for path in home.folder.glob("cache/records-1/*/*.parquet"))
+    return [
+        one["data"] for table in tables for row in table["media"].to_pylist() for one in row if one["data"]
+    ]
+
+
+@pytest.mark.parametrize("ending", ["tar.gz", "parquet"])
+def test_packed_images_are_copied_once_and_a_lost_copy_changes_nothing(home, ending):
+    home.measure(t2i, source := write_packed(home, ending))
+    assert read_measured(home, source) == list_copies(home) == list(map(image, range(3)))
+    assert not home.opened
+    (part,) = home.folder.glob("cache/records-1/*/*.parquet")
+    whole = part.read_bytes()
+    for damaged in (whole[:-9], whole[:40_000] + bytes(9) + whole[40_009:]):
+        part.write_bytes(damaged)
+        assert read_measured(home, source) == list(map(image, range(3)))
+        assert set(home.opened) == {f"0.{ending}"}
+
+
+def test_an_import_that_fails_leaves_the_previous_table(home, monkeypatch):
+    home.measure(t2i, source := write_packed(home, "parquet"))
+    monkeypatch.setattr(record_table, "PIECE_IMAGES", 1)
+    drafts = import_drafts(source, *read_shards(home.outputs[-1]), 1 << 30, None)
+    assert len(list(islice(drafts, 2))) == 2
+    assert read_measured(home, source) == list(map(image, range(3)))
+    assert not home.opened
+
+
+def test_no_copy_of_a_forgotten_image_stays(home, monkeypatch):
+    monkeypatch.setattr(record_table, "PIECE_IMAGES", 1)
+    home.measure(t2i, source := write_packed(home, "tar.gz"), forgotten=forget(home, 1))
+    assert sorted(list_copies(home)) == sorted([image(0), image(2)])
+    assert read_measured(home, source) == [image(0), image(2)]
 
 
 @both_stores
@@ -262,9 +336,12 @@ def test_only_the_ranges_of_a_tar_are_read_again(home, case, monkeypatch):
     part, sizes = ShardRows(*read_shards(home.outputs[0]), tuple(rows)), []
     read_range, open_input = storage.read_range, storage.open_input
     monkeypatch.setattr(storage, "read_range", lambda *span: sizes.append(span[2]) or read_range(*span))
-    monkeypatch.setattr(storage, "open_input", lambda uri: sizes.append(1 << 30) or open_input(uri))
+    monkeypatch.setattr(
+        storage, "open_input", lambda uri: sizes.extend([1 << 30] * uri.endswith(".tar")) or open_input(uri)
+    )
     found = [data for _, data in read_originals(part, source, skip_changed=True)]
     assert found == [image(n) for n in ((4, 3) if case == "replaced" else (4, 3, 1))]
+    assert bool(list_copies(home)) == (case == "compressed")
     assert (len(sizes) == 2 and sum(sizes) < 3.2 * len(image(0))) == (case == "plain")
 
 

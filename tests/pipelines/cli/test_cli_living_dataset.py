@@ -248,6 +248,34 @@ def test_a_purge_reaches_the_copy_that_the_home_made_of_its_source(kind, tmp_pat
     assert all(row["origin"].startswith("http") == (kind == "urls") for row in rows)
 
 
+def test_a_purge_and_clean_reach_the_images_that_were_imported_from_a_table(tmp_path, in_process):
+    for number in range(3):
+        add(tmp_path / "images", str(number), number)
+    images, home = [(tmp_path / f"images/{n}.jpg").read_bytes() for n in range(3)], tmp_path / "home"
+    (tmp_path / "table").mkdir()
+    own = nextscale.Project("finetune", home, ["sources.t2i={kind: parquet, uri: table}"])
+
+    def update(name, numbers):
+        rows = [{"image": images[n], "caption": f"photo {n}"} for n in numbers]
+        pq.write_table(pa.Table.from_pylist(rows), tmp_path / "table" / name)
+        own.build("t2i/scored")
+
+    def list_copies():
+        rows = (row for one in home.rglob("*.records.parquet") for row in pq.read_table(one).to_pylist())
+        return sorted(images.index(row["media"][0]["data"]) for row in rows)
+
+    update("a.parquet", [0])
+    update("a.parquet", [0, 2])
+    assert list_copies() == [0, 0, 2]
+    assert in_process("clean", "--yes").returncode == 0
+    assert list_copies() == [0, 2]
+    update("b.parquet", [1])
+    forget(in_process, "b.parquet#000000000", "--purge")
+    assert list_copies() == [0, 2]
+    update("b.parquet", [1])
+    assert list_copies() == [0, 2]
+
+
 def test_a_document_that_is_made_later_from_a_forgotten_image_is_in_no_pack(tmp_path, in_process):
     for number in range(3):
         add(tmp_path / "images", str(number), number)

@@ -304,15 +304,15 @@ def test_a_project_that_was_copied_elsewhere_is_what_it_was(first: CompletedProc
         assert call_in(copy, "generate", "a red circle", "--n", "1", "-o", "one.png").returncode == 0
         picture = "pictures/scenes-1/07.png"
         assert call_in(copy, "trace", picture).stdout.startswith(f"{there}/{picture}\n")
-        read = {path: path.stat().st_mtime_ns for path in (copy / "cache/shards").rglob("*.json")}
-        assert read
         done = call_in(copy, "run", "--json")
     finally:
         away.rename(home.parent)
     rows = json.loads(done.stdout)["assets"]
     assert done.returncode == 0
     assert [row["asset"] for row in rows if not row["reused"]] == ["t2i/scored"]  # for its new times, but
-    assert {path: path.stat().st_mtime_ns for path in read} == read  # no shard was scored anew
+    (scored,) = (row for row in rows if row["asset"] == "t2i/scored")
+    images = read_manifest(scored["folder"]).counts.total
+    assert f"reused the earlier results of {images:,} unchanged" in done.stderr  # no image was scored anew
 
 
 def test_a_changed_setting_makes_only_what_depends_on_it(first: CompletedProcess[str], home: Path) -> None:

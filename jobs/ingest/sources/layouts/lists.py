@@ -18,7 +18,7 @@ from typing import Any
 from nextscale.infra.errors import UserError
 from nextscale.infra.files.git_lfs import pointer_error
 from nextscale.infra.files.storage import FileInfo
-from nextscale.jobs.ingest.sources import MAX_CAPTION_BYTES, is_text, json_caption
+from nextscale.jobs.ingest.sources import MAX_CAPTION_BYTES, canonical, is_text, json_caption
 from nextscale.jobs.ingest.sources.layouts.list_rows import (
     LFS_POINTER,
     Broken,
@@ -43,7 +43,7 @@ from nextscale.jobs.ingest.sources.table_copies import find_copies
 from nextscale.jobs.ingest.sources.tabular import list_columns as guess
 from nextscale.jobs.ingest.sources.tabular.columns import find_column, format_columns
 from nextscale.jobs.ingest.sources.tabular.spans import parse_span
-from nextscale.jobs.ingest.sources.tabular.values import canonical, json_value
+from nextscale.jobs.ingest.sources.tabular.values import json_value
 from nextscale.jobs.ingest.sources.text_files.workbooks import is_workbook
 
 OTHER_CAPTIONS = "other_captions"

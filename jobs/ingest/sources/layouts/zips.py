@@ -13,15 +13,11 @@ import struct
 import zipfile
 import zlib
 from collections.abc import Callable, Iterator
-from dataclasses import replace
 from typing import IO, NamedTuple
 
-from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.files.storage import FileInfo
-from nextscale.jobs.ingest.sources import Record
 from nextscale.jobs.ingest.sources.files import why_damaged
-from nextscale.jobs.ingest.sources.listings.changed_files import is_missing_file, make_changed_record
 from nextscale.jobs.ingest.sources.listings.entries import facts_of, with_facts
 
 _HEADER = struct.Struct("<4s22xHH")
@@ -101,21 +97,6 @@ def read_file(file: FileInfo, limit: int | None = None) -> bytes:
     if len(data) != size or (size == file.bytes and zlib.crc32(data) != member.crc):
         raise DamagedZipError("the content does not match its size and checksum in the zip file")
     return data
-
-
-def with_content(record: Record, file: FileInfo) -> Record:
-    """Return a record with its file's bytes as its image, or with a reason if the file is damaged or gone.
-
-    A record that already has a reason is returned unchanged.
-    """
-    try:
-        return record if record.reason else replace(record, image=read_file(file))
-    except DamagedZipError as error:
-        return replace(record, reason="damaged", detail=str(error))
-    except UserError as error:
-        if not is_missing_file(error):
-            raise
-        return make_changed_record(Record, record.source)
 
 
 def _has_unlisted_members(stream: IO[bytes], infos: list[zipfile.ZipInfo], size: int) -> bool:

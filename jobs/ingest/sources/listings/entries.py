@@ -63,7 +63,7 @@ class Facts(TypedDict, total=False):
     conversion: int
     """The version of a workbook's conversion to CSV, on which the positions and names of its rows depend."""
     offset: int
-    """The offset of the first row of a piece of a large file, in bytes; see `large_files`."""
+    """The byte offset of a piece's first row, in stored outputs whose pieces have no record table."""
     zip: list[Any]
     """The name, offset, compressed size, method and CRC of a zip member; see `layouts.zips`."""
 
@@ -123,7 +123,6 @@ def has_version_of(listed: FileInfo, file: FileInfo) -> bool:
     # These facts are appended to a version after a plus sign. The other facts are hashed into it.
     facts = facts_of(listed)
     facts.pop("columns", None)
-    facts.pop("offset", None)
     facts.pop("split", None)
     facts.pop("split_by", None)
     return f"{listed.version}+".startswith((f"{file.version}+", f"{with_facts(file, **facts).version}+"))

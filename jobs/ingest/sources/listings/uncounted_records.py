@@ -11,15 +11,13 @@ from collections.abc import Iterator
 import pyarrow as pa
 import pyarrow.compute as pc
 
-from nextscale.jobs.ingest.sources import AnyRecord, read
-from nextscale.jobs.ingest.sources.fetched import Link
-from nextscale.jobs.ingest.sources.large_files import get_listed_name
+from nextscale.jobs.ingest.sources import read
 from nextscale.jobs.ingest.sources.places import video_of
-from nextscale.jobs.ingest.sources.settings import Source, fetch_of, part_of
-from nextscale.jobs.ingest.sources.shards import Shard
+from nextscale.jobs.ingest.sources.settings import Source
+from nextscale.jobs.ingest.sources.shards import Shard, get_listed_name
 
 
-def lost_records(family: str, source: Source, shards: list[Shard], rows: pa.Table) -> Iterator[str]:
+def lost_records(source: Source, shards: list[Shard], rows: pa.Table) -> Iterator[str]:
     """Yield a message for each shard or file whose records are missing from the catalogue `rows`.
 
     A shard or file without rows is read again, and counts as empty only if that also gives no record.
@@ -33,12 +31,11 @@ def lost_records(family: str, source: Source, shards: list[Shard], rows: pa.Tabl
         elif read.has_changed_files(source, shard):  # Reading a changed shard again would prove nothing.
             continue
         elif not names:
-            if record := next(records_of(family, source, shard, None), None):
-                yield f"shard {shard.name} gave no row, but has the record {record.source!r}"
+            if name := next(read.list_names(source, shard), None):
+                yield f"shard {shard.name} gave no row, but has the record {name!r}"
         elif (used := files.intersection(map(video_of, names))) and (left := frozenset(files - used)):
             # In this source, records are files. The remaining files should be captions and other companions.
-            again = (record.source for record in records_of(family, source, shard, left))
-            yield from (f"{name!r} gave no row" for name in again if name in left)
+            yield from (f"{name!r} gave no row" for name in read.list_names(source, shard) if name in left)
 
 
 def files_without_records(shards: list[Shard], rows: pa.Table) -> list[str]:
@@ -59,13 +56,3 @@ def _by_shard(rows: pa.Table) -> defaultdict[str, list[str]]:
     for shard, name in zip(rows["shard"].to_pylist(), rows["source"].to_pylist(), strict=True):
         found[get_listed_name(shard)].append(name)
     return found
-
-
-def records_of(
-    family: str, source: Source, shard: Shard, wanted: frozenset[str] | None
-) -> Iterator[AnyRecord | Link]:
-    """Yield the records or links of a shard without their content, for callers that need only the names."""
-    if fetch_of(part_of(source, shard.part)):
-        return read.read_links(source, shard)
-    # With a limit of 0 bytes, records come without their content.
-    return read.read_records(family, source, shard, 0, wanted)

@@ -7,7 +7,7 @@ lists their mappings.
 Read `reader.py` first, which lists and reads a source in three steps:
 
 1. `sources/table_reader.py` reads the rows of any format in one form, and `cells.py` finds a column's value.
-2. `drafts.py` turns a row into *drafts*, which are records whose images are not loaded yet. `turns.py` parses
-   the formats of dialogues.
-3. `media.py` finds and loads the images, and `views.py` separates images that are stored side by side.
+2. `drafts.py` turns a row into *drafts*, which are records whose images are not loaded yet.
+   `sources/turns.py` parses the formats of dialogues.
+3. `media.py` finds the files that the rows name. `views.py` separates images that are stored side by side.
 """

@@ -1,10 +1,13 @@
-"""Turn a table row into records, according to the roles of its columns. No image is loaded here."""
+"""Turn a table row into drafts, according to the roles of its columns.
+
+The media of these drafts are the bytes, paths or URLs in the row's cells. `media.py` then resolves the paths.
+"""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import replace
 from itertools import cycle
 from string import ascii_uppercase
 from typing import Any, cast
@@ -17,7 +20,9 @@ from nextscale.jobs.ingest.sources import (
     Record,
     TextRecord,
     VideoRecord,
+    canonical,
 )
+from nextscale.jobs.ingest.sources.drafts import Draft, Medium
 from nextscale.jobs.ingest.sources.layouts.list_rows import parse_number
 from nextscale.jobs.ingest.sources.mapped.cells import (
     Media,
@@ -32,13 +37,6 @@ from nextscale.jobs.ingest.sources.mapped.cells import (
     parse_nested,
     top_column,
 )
-from nextscale.jobs.ingest.sources.mapped.turns import (
-    find_objection,
-    join_columns,
-    parse_dialogue,
-    resolve_choice,
-)
-from nextscale.jobs.ingest.sources.readers.edit_files import MAX_PICTURES
 from nextscale.jobs.ingest.sources.settings import (
     Columns,
     DialogueColumns,
@@ -51,8 +49,14 @@ from nextscale.jobs.ingest.sources.settings import (
 )
 from nextscale.jobs.ingest.sources.table_reader import TableRow
 from nextscale.jobs.ingest.sources.tabular.spans import parse_span
-from nextscale.jobs.ingest.sources.tabular.values import canonical, json_value
+from nextscale.jobs.ingest.sources.tabular.values import json_value
 from nextscale.jobs.ingest.sources.text_files.delimited import is_table
+from nextscale.jobs.ingest.sources.turns import (
+    find_objection,
+    join_columns,
+    parse_dialogue,
+    resolve_choice,
+)
 
 _RECORD_TYPES: dict[type[Columns], type[AnyRecord]] = {
     ImageColumns: Record,
@@ -64,23 +68,7 @@ _RECORD_TYPES: dict[type[Columns], type[AnyRecord]] = {
 }
 
 
-@dataclass(frozen=True)
-class Draft:
-    """A record without its images or video, and the bytes, paths or URLs that the row gives for them."""
-
-    record: AnyRecord
-    media: tuple[Media, ...] = ()
-    """The record's images in order, with the output of an edit last, or its video."""
-    view: int = 0
-    """The record's position from the left, if its image holds several views side by side."""
-
-    def reject(self, reason: str, detail: str | None) -> Draft:
-        """Return a draft of the same record that has a rejection reason and nothing to load."""
-        emptied = {"turns": ()} if isinstance(self.record, DialogueRecord) else {}
-        return Draft(self.record.with_fields(reason=reason, detail=detail, **emptied))
-
-
-def draft_records(row: TableRow, columns: Columns, root: str, views: int = 1) -> list[Draft]:
+def draft_records(row: TableRow, columns: Columns, root: str, views: int = 1, margin: int = 0) -> list[Draft]:
     """Build the drafts of a row's records. A row of several images or spans has several.
 
     Args:
@@ -88,12 +76,13 @@ def draft_records(row: TableRow, columns: Columns, root: str, views: int = 1) ->
         columns: the roles of the table's columns.
         root: the source's folder, below which groups of images are named.
         views: the number of views that lie side by side in each image of an image table.
+        margin: the number of pixels to remove from each side of such a view.
     """
     if row.reason:
         return [Draft(_RECORD_TYPES[type(columns)](row.place, reason=row.reason, detail=row.detail))]
     match columns:
         case ImageColumns():
-            return list(_draft_images(row, columns, root, views))
+            return list(_draft_images(row, columns, root, views, margin))
         case TripletColumns():
             return [_draft_triplet(row, columns)]
         case EditColumns():
@@ -108,9 +97,9 @@ def draft_records(row: TableRow, columns: Columns, root: str, views: int = 1) ->
 
 def named_paths(row: TableRow, columns: Columns) -> list[str]:
     """Return the paths of the images or videos in a row. The row need not have its binary values."""
-    media = _media_in(row.cells, columns.media_names())
+    media: Sequence[Medium | None] = _media_in(row.cells, columns.media_names())
     if isinstance(columns, DialogueColumns) and not any(media):
-        media = list(draft_dialogue(row, columns, null_is_text=True).media)
+        media = draft_dialogue(row, columns, null_is_text=True).media
     return [one for one in media if isinstance(one, str) and not is_url(one)]
 
 
@@ -201,7 +190,9 @@ def _draft_edit(row: TableRow, columns: EditColumns) -> Draft:
     return _with_media(draft, [*(inputs or [None]), *outputs], "no_image", missing)
 
 
-def _draft_images(row: TableRow, columns: ImageColumns, root: str, views: int) -> Iterator[Draft]:
+def _draft_images(
+    row: TableRow, columns: ImageColumns, root: str, views: int, margin: int
+) -> Iterator[Draft]:
     """Yield a draft for each image and view of a row. Several images of one row form a group."""
     cells, names = row.cells, as_names(columns.image)
     images = [(one, view) for one in _media_in(cells, names) or [None] for view in range(views)]
@@ -218,7 +209,8 @@ def _draft_images(row: TableRow, columns: ImageColumns, root: str, views: int) -
     for number, ((image, view), said) in enumerate(zip(images, captions, strict=True)):
         caption, problem = as_caption(said)
         place = row.place if is_single else f"{row.place}/{number:04d}"
-        draft = Draft(replace(shared, source=place, caption=caption, caption_problem=problem), view=view)
+        record = replace(shared, source=place, caption=caption, caption_problem=problem)
+        draft = Draft(record, view=(view, views, margin) if views > 1 else None)
         yield _with_media(draft, [image], "no_image", f"no image in {' or '.join(map(repr, names))}")
 
 
@@ -297,10 +289,7 @@ def _with_media(draft: Draft, media: Sequence[Media | None], reason: str, detail
     """Add images or a video to a draft, or reject the draft with `reason` and `detail` if one is null."""
     if None in media:
         return draft.reject(reason, detail)
-    if len(media) > MAX_PICTURES:
-        too_many = f"{len(media)} images, more than the {MAX_PICTURES} that any source may have"
-        return draft.reject("too_many_pictures", too_many)
-    return replace(draft, media=tuple(one for one in media if one is not None))
+    return draft.with_media([one for one in media if one is not None])
 
 
 def _metadata(row: TableRow, used: Sequence[str], *, with_lists: bool = True) -> dict[str, Any]:

@@ -1,4 +1,4 @@
-"""Find the files that a table's rows refer to by path, and load the images or the video of a record.
+"""Find the files that a table's rows refer to by path.
 
 Paths are resolved when the source is listed, by the same rules as in a folder's `metadata.csv`. Each file is
 stored in its shard with the paths that lead to it. So a worker can only open files that were listed.
@@ -7,38 +7,22 @@ stored in its shard with the paths that lead to it. So a worker can only open fi
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import replace
 
-from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.files.storage import FileInfo
-from nextscale.infra.outputs.catalogue import SOURCE_CHANGED
 from nextscale.jobs.ingest.sources import (
-    AnyRecord,
-    DialogueRecord,
-    EditRecord,
-    PageRecord,
-    Record,
     TextRecord,
     VideoRecord,
 )
+from nextscale.jobs.ingest.sources.drafts import Draft, Unusable, list_urls
 from nextscale.jobs.ingest.sources.layouts.paths import Finder, PathError
-from nextscale.jobs.ingest.sources.layouts.zips import DamagedZipError, name_in_archive, read_file
-from nextscale.jobs.ingest.sources.listings.changed_files import CHANGED_DETAIL, has_changed, is_missing_file
 from nextscale.jobs.ingest.sources.listings.entries import facts_of, with_facts
-from nextscale.jobs.ingest.sources.mapped.cells import Media, is_url
-from nextscale.jobs.ingest.sources.mapped.drafts import Draft
+from nextscale.jobs.ingest.sources.mapped.cells import is_url
 from nextscale.jobs.ingest.sources.readers.edit_files import leaves
 from nextscale.jobs.ingest.sources.readers.texts import checked
-
-_MAX_COMBINED_BYTES = 256 << 20
-"""The maximum size of an image that holds several views. A stage's own limit applies to each view."""
-
-
-class UnusableError(Exception):
-    """The error for an image or video that cannot be loaded. Its arguments are the reason and the detail."""
+from nextscale.jobs.ingest.sources.table_reader import TableRow
 
 
 def find_files(finder: Finder, paths: Iterable[str]) -> list[FileInfo]:
@@ -50,101 +34,31 @@ def find_files(finder: Finder, paths: Iterable[str]) -> list[FileInfo]:
     return [with_facts(file, paths=own) for file, own in found.items()]
 
 
-class Loader:
-    """A loader that completes the drafts of one shard with their images or videos."""
+class NamedFiles:
+    """The listed files of a shard of the source at `uri`, by the paths that lead to them."""
 
-    def __init__(
-        self, uri: str, files: Iterable[FileInfo], max_bytes: int, views: int = 1, margin: int = 0
-    ) -> None:
-        """Prepare to load from `files`, the listed files of a shard of the source at `uri`.
+    def __init__(self, uri: str, files: Iterable[FileInfo]) -> None:
+        self._uri = uri
+        self.files = {path: file for file in files for path in facts_of(file).get("paths", ())}
 
-        `max_bytes` limits each image, video or text. See `split_views` for `views` and `margin`.
-        """
-        self._uri, self._max_bytes, self._views, self._margin = uri, max_bytes, views, margin
-        self._files = {path: file for file in files for path in facts_of(file).get("paths", ())}
-
-    def load(self, draft: Draft, downloads: Mapping[str, bytes] = {}) -> AnyRecord:
-        """Return a draft's complete record, or the record with the reason why its media cannot be loaded.
-
-        `downloads` holds the images that were downloaded for the draft, by URL.
-        """
-        record = draft.record
-        if record.reason:
-            return record
-        assert not isinstance(record, PageRecord), "pages have their own loader"
-        try:
-            if isinstance(record, TextRecord):
-                found = checked(record.source, record.text or "", self._max_bytes)
-                return replace(found, subset=record.subset, split=record.split)
-            if isinstance(record, VideoRecord):
-                return replace(record, video=self._locate_video(draft.media[0]))
-            media = [downloads.get(one, one) if isinstance(one, str) else one for one in draft.media]
-            if self._views > 1:
-                media = [self._cut_view(media[0], draft.view)]
-            return _with_images(record, [self.read(one, self._max_bytes) for one in media])
-        except UnusableError as error:
-            return draft.reject(*error.args).record
-
-    def _locate_video(self, video: Media) -> bytes | str:
-        """Return the location of a video that is a plain file, and the bytes of any other video."""
-        if is_url(video):
-            raise UnusableError("bad_path", "a URL; download the video, and name its file")
-        if isinstance(video, str) and not name_in_archive(file := self._find(video, self._max_bytes)):
-            return file.uri
-        return self.read(video, self._max_bytes)
-
-    def _cut_view(self, image: Media, view: int) -> bytes:
-        # Discovery imports this module, and should not load the image decoders.
-        from nextscale.jobs.common.media.images import DecodeError
-        from nextscale.jobs.ingest.sources.mapped.views import split_views
-
-        # A limit of 0 bytes requests only the names of the records.
-        data = self.read(image, _MAX_COMBINED_BYTES if self._max_bytes else 0)
-        try:
-            return split_views(data, self._views, self._margin)[view]
-        except DecodeError as error:
-            raise UnusableError(error.reason, error.detail) from error
-
-    def read(self, media: Media, limit: int) -> bytes:
-        """Return the bytes of an image or video of at most `limit` bytes, or raise an `UnusableError`."""
-        if isinstance(media, bytes):
-            _require_size(len(media), limit)
-            return media
-        file = self._find(media, limit)
-        try:
-            data = read_file(file)
-        except DamagedZipError as error:
-            raise UnusableError("damaged", str(error)) from error
-        except UserError as error:
-            if not is_missing_file(error):
-                raise
-            raise UnusableError(SOURCE_CHANGED, CHANGED_DETAIL) from error
-        if has_changed(file, compare_time=False):
-            raise UnusableError(SOURCE_CHANGED, CHANGED_DETAIL)
-        return data
-
-    def _find(self, path: str, limit: int) -> FileInfo:
-        if is_url(path):
-            raise UnusableError("bad_path", "a URL; to download it, add `fetch: {}` to the source")
-        if (file := self._files.get(path)) is None:
+    def find(self, path: str) -> FileInfo | Unusable:
+        """Return the file that a path leads to, or the reason why there is none."""
+        if (file := self.files.get(path)) is None:
             is_inside = path.startswith(f"{storage.absolute(self._uri).rstrip('/')}/")
             if ".." in path.split("/") or (storage.is_absolute(path) and not is_inside):
-                raise UnusableError("bad_path", f"{path!a:.200} is not a file in the source's folder")
-            raise UnusableError("no_file", f"{path!a:.200} matches no file, or several")
+                return Unusable("bad_path", f"{path!a:.200} is not a file in the source's folder")
+            return Unusable("no_file", f"{path!a:.200} matches no file, or several")
         if leaves(self._uri, file):
-            raise UnusableError("bad_path", f"{path!a:.200} is a link out of the source's folder")
-        _require_size(file.bytes, limit)
+            return Unusable("bad_path", f"{path!a:.200} is a link out of the source's folder")
         return file
 
 
-def _require_size(size: int, limit: int) -> None:
-    if size > limit:
-        raise UnusableError("too_many_bytes", f"{size} bytes, the limit is {limit}")
-
-
-def _with_images(record: Record | EditRecord | DialogueRecord, images: Sequence[bytes]) -> AnyRecord:
-    if isinstance(record, EditRecord):
-        return replace(record, inputs=tuple(images[:-1]), output=images[-1])
-    if isinstance(record, DialogueRecord):
-        return replace(record, images=tuple(images))
-    return replace(record, image=images[0])
+def resolve_row(draft: Draft, row: TableRow, files: NamedFiles, max_bytes: int) -> Draft:
+    """Replace the paths in a row's draft by their files, and check its text. Only URLs remain strings."""
+    record = draft.record
+    if isinstance(record, TextRecord) and not record.reason:
+        record = checked(record.source, record.text or "", max_bytes).with_fields(subset=record.subset)
+    media = [files.find(one) if isinstance(one, str) and not is_url(one) else one for one in draft.media]
+    if isinstance(record, VideoRecord) and list_urls(Draft(record, tuple(media))):
+        media = [Unusable("bad_path", "a URL; download the video, and name its file")]
+    return Draft(record.with_fields(cells=row.cells), tuple(media), draft.view)

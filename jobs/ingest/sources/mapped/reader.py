@@ -6,37 +6,25 @@ name by path. If the source downloads images, the download stage appends the tar
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator, Sequence
-from dataclasses import replace
-from itertools import groupby
-from operator import attrgetter
-from typing import cast
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.files.git_lfs import refuse_pointers
 from nextscale.infra.files.storage import FileInfo
-from nextscale.infra.outputs.splits import TEST
-from nextscale.jobs.ingest.sources import AnyRecord, describe_text
-from nextscale.jobs.ingest.sources.fetched import Link, iter_pictures
+from nextscale.jobs.ingest.sources.drafts import Draft
 from nextscale.jobs.ingest.sources.layouts.paths import Finder, Tree
 from nextscale.jobs.ingest.sources.layouts.zip_folders import with_members
-from nextscale.jobs.ingest.sources.listings.changed_files import make_changed_record
-from nextscale.jobs.ingest.sources.listings.entries import facts_of
 from nextscale.jobs.ingest.sources.listings.listing import Listing
-from nextscale.jobs.ingest.sources.mapped.cells import has_column, is_url, list_columns, top_column
-from nextscale.jobs.ingest.sources.mapped.drafts import Draft, draft_records, named_paths
-from nextscale.jobs.ingest.sources.mapped.media import Loader, find_files
+from nextscale.jobs.ingest.sources.mapped.cells import has_column, list_columns, top_column
+from nextscale.jobs.ingest.sources.mapped.drafts import draft_records, named_paths
+from nextscale.jobs.ingest.sources.mapped.media import NamedFiles, find_files, resolve_row
 from nextscale.jobs.ingest.sources.names import PICTURES, VIDEOS
-from nextscale.jobs.ingest.sources.places import Root
-from nextscale.jobs.ingest.sources.selection.rows import RowSelector, reject_left_out
 from nextscale.jobs.ingest.sources.settings import (
     AnyTableSource,
     DialogueTableSource,
     ImageTableSource,
     VideoTableSource,
-    fetch_of,
 )
 from nextscale.jobs.ingest.sources.shards import Shard, in_parts
 from nextscale.jobs.ingest.sources.survey.file_types import FileType, file_type
@@ -57,7 +45,6 @@ from nextscale.jobs.ingest.sources.tabular.columnar import (
     read_schema,
 )
 from nextscale.jobs.ingest.sources.tabular.columns import format_columns
-from nextscale.jobs.ingest.sources.tabular.values import canonical
 from nextscale.jobs.ingest.sources.text_files.lines import read_head
 from nextscale.jobs.ingest.sources.text_files.workbooks import is_workbook
 
@@ -65,7 +52,6 @@ WANTED = "Parquet, Arrow, JSON, CSV or .xlsx files with rows"
 
 _SAMPLE_PATHS = 200
 """The number of paths from which the base folder of a table's paths is inferred."""
-_ANY_SIZE = 1 << 62
 
 
 def list_shards(source: AnyTableSource, files: Sequence[FileInfo]) -> Listing:
@@ -100,31 +86,13 @@ def list_shards(source: AnyTableSource, files: Sequence[FileInfo]) -> Listing:
     return listing
 
 
-def read(
-    source: AnyTableSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
-) -> Iterator[AnyRecord]:
-    """Yield the records of a shard, except those that the download stage has rejected."""
+def read_drafts(source: AnyTableSource, shard: Shard, max_bytes: int) -> Iterator[Draft]:
+    """Yield the drafts of a shard's rows. A row of several images or spans has several."""
     layout = (source.side_by_side, source.margin) if isinstance(source, ImageTableSource) else ()
-    loader = Loader(source.uri, shard.files, max_bytes, *layout)
-    drafts = (one for one in _drafts(source, shard) if wanted is None or one.record.source in wanted)
-    if fetch_of(source):
-        tars = tuple(file for file in shard.files[1:] if "paths" not in facts_of(file))
-        root = Root(_folder(source), shard.part)
-        yield from _load_with_downloads(drafts, loader, root, Shard(shard.name, tars), wanted)
-    else:
-        yield from map(loader.load, drafts)
-
-
-def links(source: AnyTableSource, shard: Shard) -> Iterator[Link]:
-    """Yield a link for each URL of a shard's records. The links of one record are adjacent and share a name.
-
-    A record without URLs gets one link without a URL, which the download stage passes on.
-    """
-    for draft in _drafts(source, shard):
-        urls, record = _urls(draft), draft.record
-        metadata = canonical({"urls": urls}) if urls else None
-        links: list[str | None] = [*urls] or [None]
-        yield from (Link(record.source, url, describe_text(record), metadata=metadata) for url in links)
+    files, folder = NamedFiles(source.uri, shard.files), _folder(source)
+    for row in iter_shard(shard.files[0], shard.start, source.shard_records, source.columns.names()):
+        for draft in draft_records(row, source.columns, folder, *layout):
+            yield resolve_row(draft, row, files, max_bytes)
 
 
 class _SeenColumns:
@@ -198,44 +166,6 @@ def _may_have_paths(source: AnyTableSource, file: FileInfo) -> bool:
     if not any(columns):
         return isinstance(source, DialogueTableSource)  # Its messages may name their images.
     return not all(has_only_bytes(file, column) for column in columns if column)
-
-
-def _drafts(source: AnyTableSource, shard: Shard) -> Iterator[Draft]:
-    views = source.side_by_side if isinstance(source, ImageTableSource) else 1
-    selector = RowSelector(source, shard)
-    for row in iter_shard(shard.files[0], shard.start, source.shard_records, source.columns.names()):
-        for draft in draft_records(row, source.columns, _folder(source), views):
-            # Rows are selected before their images are loaded or downloaded.
-            record = selector.select(draft.record.with_fields(cells=row.cells))
-            if record.split != TEST or _urls(draft):
-                record = reject_left_out(record)
-            yield Draft(record) if record.reason else replace(draft, record=record)
-
-
-def _load_with_downloads(
-    drafts: Iterator[Draft], loader: Loader, root: Root, tars: Shard, wanted: frozenset[str] | None
-) -> Iterator[AnyRecord]:
-    """Complete drafts with the images in the tars of the download stage, which are in the same order."""
-    names = None if wanted is None else frozenset(map(root.name, wanted))
-    groups = (list(own) for _, own in groupby(iter_pictures(tars, _ANY_SIZE, names), attrgetter("source")))
-    images = next(groups, None)
-    for draft in drafts:
-        if not (urls := _urls(draft)):
-            yield loader.load(draft)
-        elif images and images[0].source == root.name(draft.record.source):
-            if json.loads(images[0].metadata or "{}").get("urls") == urls:
-                yield loader.load(
-                    draft, {url: one.image or b"" for url, one in zip(urls, images, strict=True)}
-                )
-            else:
-                yield cast("AnyRecord", make_changed_record(type(draft.record), draft.record.source))
-            images = next(groups, None)
-
-
-def _urls(draft: Draft) -> list[str]:
-    return [
-        one.encode("utf-8", "replace").decode() for one in draft.media if isinstance(one, str) and is_url(one)
-    ]
 
 
 def _folder(source: AnyTableSource) -> str:

@@ -24,7 +24,7 @@ class PageError(Exception):
 
 
 @dataclass(frozen=True)
-class Draft:
+class PageDraft:
     """A page's record without its images, and the places where these images may be found."""
 
     record: PageRecord
@@ -32,7 +32,7 @@ class Draft:
     """For each of the record's slots, the bytes, paths or URLs of the image's versions, the best first."""
 
     @classmethod
-    def refuse(cls, place: str, reason: str, detail: str | None) -> Draft:
+    def refuse(cls, place: str, reason: str, detail: str | None) -> PageDraft:
         """Build the draft of a page that cannot be used."""
         return cls(PageRecord(place, reason=reason, detail=detail))
 
@@ -93,7 +93,7 @@ class DraftBuilder:
         metadata: str | None = None,
         navigation_characters: int = 0,
         dropped: tuple[str, ...] = (),
-    ) -> Draft:
+    ) -> PageDraft:
         """Return the draft of the page at a location. See `PageRecord` for the fields."""
         record = PageRecord(
             place,
@@ -103,7 +103,7 @@ class DraftBuilder:
             navigation_characters=navigation_characters,
             dropped_markup=dropped,
         )
-        return Draft(record, tuple(self._choices))
+        return PageDraft(record, tuple(self._choices))
 
 
 def name_image(image: Media) -> str:

@@ -6,27 +6,30 @@ edited, added or removed image changes exactly the shards whose pages refer to i
 
 from __future__ import annotations
 
+import json
 import re
 from collections import Counter, defaultdict
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from functools import lru_cache
+from functools import lru_cache, partial
+from operator import attrgetter
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.files.storage import FileInfo
 from nextscale.jobs.ingest.sources import PageRecord
+from nextscale.jobs.ingest.sources.drafts import Draft
 from nextscale.jobs.ingest.sources.fetched import PageLinks
 from nextscale.jobs.ingest.sources.listings.changed_files import (
     has_changed,
     is_missing_file,
     make_changed_record,
 )
-from nextscale.jobs.ingest.sources.listings.entries import with_facts
+from nextscale.jobs.ingest.sources.listings.entries import FileWithFacts, facts_of, with_facts
 from nextscale.jobs.ingest.sources.listings.listing import Listing
 from nextscale.jobs.ingest.sources.mapped.cells import is_url
 from nextscale.jobs.ingest.sources.names import is_page
-from nextscale.jobs.ingest.sources.pages.drafts import MAX_FILE_BYTES, Draft
+from nextscale.jobs.ingest.sources.pages.drafts import MAX_FILE_BYTES, PageDraft
 from nextscale.jobs.ingest.sources.pages.image_paths import ImageFinder
 from nextscale.jobs.ingest.sources.pages.loading import PageLoader, format_path_key
 from nextscale.jobs.ingest.sources.readers.edit_files import leaves
@@ -80,12 +83,24 @@ def list_shards(source: PageFolderSource, files: Sequence[FileInfo]) -> Listing:
     return listing
 
 
-def read(
-    source: PageFolderSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
-) -> Iterator[PageRecord]:
-    """Yield the pages of a shard. `max_bytes` limits each image."""
-    pages = (file for file in shard.files if is_page(file.uri) and (wanted is None or file.uri in wanted))
-    return PageLoader(source, shard, max_bytes).load((_draft(source.uri, one) for one in pages), wanted)
+def read_drafts(source: PageFolderSource, shard: Shard, max_bytes: int) -> Iterator[Draft]:
+    """Yield a draft for each page of a shard. Finishing it parses the page and loads its images."""
+    folder, images = storage.absolute(source.uri).rstrip("/"), defaultdict[str, list[FileInfo]](list)
+    for file in shard.files:
+        for key in (facts := facts_of(file)).get("paths", ()):
+            # A listed image's facts and version also cover the other pages of the shard that show it.
+            own = FileWithFacts(file.uri, file.bytes, "", json.dumps({**facts, "paths": [key]}))
+            while key := key.rpartition("#")[0]:  # Both the page's path and the address may contain a `#`.
+                images[f"{folder}/{key.removeprefix('./')}"].append(
+                    file if storage.is_remote(folder) else own
+                )
+    pages = (
+        (file, sorted(images[file.uri], key=attrgetter("uri"))) for file in shard.files if is_page(file.uri)
+    )
+    return PageLoader(source, shard, max_bytes).defer(
+        (Draft(PageRecord(page.uri), files=(page, *own)), partial(_draft, source.uri, page))
+        for page, own in pages
+    )
 
 
 def links(source: PageFolderSource, shard: Shard) -> Iterator[PageLinks]:
@@ -123,18 +138,18 @@ def outline_page(folder: str, page: FileInfo) -> Outline:
     )
 
 
-def _draft(folder: str, page: FileInfo) -> Draft:
+def _draft(folder: str, page: FileInfo) -> PageDraft:
     # Every discovery imports this module, and should not load the parsers unless there are pages.
     from nextscale.jobs.ingest.sources.pages.parse import parse_page
 
     if page.bytes > MAX_FILE_BYTES:
-        return Draft.refuse(page.uri, "page_too_large", f"more than {MAX_FILE_BYTES:,} bytes")
+        return PageDraft.refuse(page.uri, "page_too_large", f"more than {MAX_FILE_BYTES:,} bytes")
     if leaves(folder, page):
-        return Draft.refuse(page.uri, "bad_path", "a link out of the source's folder")
+        return PageDraft.refuse(page.uri, "bad_path", "a link out of the source's folder")
     try:
         if not has_changed(page, compare_time=False):
             return parse_page(page.uri, storage.read_bytes(page.uri))
     except UserError as error:
         if not is_missing_file(error):
             raise
-    return Draft(make_changed_record(PageRecord, page.uri))
+    return PageDraft(make_changed_record(PageRecord, page.uri))

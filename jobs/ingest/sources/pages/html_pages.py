@@ -10,12 +10,13 @@ import re
 from collections import Counter
 from collections.abc import Mapping
 
+from nextscale.jobs.ingest.sources import canonical
 from nextscale.jobs.ingest.sources.pages import notation
 from nextscale.jobs.ingest.sources.pages.drafts import (
     MAX_IMAGES,
     MAX_TEXT_CHARACTERS,
-    Draft,
     DraftBuilder,
+    PageDraft,
     PageError,
     require_at_most,
 )
@@ -33,13 +34,12 @@ from nextscale.jobs.ingest.sources.pages.html_tree import (
 )
 from nextscale.jobs.ingest.sources.pages.image_tags import Element, find_shown_side, list_versions
 from nextscale.jobs.ingest.sources.pages.site_markup import Converted
-from nextscale.jobs.ingest.sources.tabular.values import canonical
 
 _GAPS = dict.fromkeys(PARAGRAPHS, "\n\n") | dict.fromkeys(LINES, "\n") | dict.fromkeys(CELLS, " | ")
 _OPT_OUT = re.compile(r"\b(noai|noimageai|noml)\b")
 
 
-def parse_html(place: str, page: Converted, embedded: Mapping[str, bytes]) -> Draft:
+def parse_html(place: str, page: Converted, embedded: Mapping[str, bytes]) -> PageDraft:
     """Build the draft of a page. `embedded` comes from `extract_data_uris`.
 
     Raises:

@@ -6,21 +6,21 @@ An image that cannot be loaded keeps its slot, with the problem. The page keeps 
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from dataclasses import replace
-from itertools import groupby
-from operator import attrgetter
+from functools import partial
 
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import SOURCE_CHANGED
 from nextscale.infra.outputs.manifest import read_table
 from nextscale.jobs.ingest.sources import PageRecord
+from nextscale.jobs.ingest.sources.drafts import Draft, Medium, Unusable
 from nextscale.jobs.ingest.sources.fetched import LEDGER, URL_LEDGER, PageLinks, iter_pictures
 from nextscale.jobs.ingest.sources.listings.changed_files import make_changed_record
-from nextscale.jobs.ingest.sources.listings.entries import facts_of
 from nextscale.jobs.ingest.sources.mapped.cells import Media, is_url
-from nextscale.jobs.ingest.sources.mapped.media import Loader, UnusableError
-from nextscale.jobs.ingest.sources.pages.drafts import Draft, name_image
+from nextscale.jobs.ingest.sources.mapped.media import NamedFiles
+from nextscale.jobs.ingest.sources.media import read_medium
+from nextscale.jobs.ingest.sources.pages.drafts import PageDraft, name_image
 from nextscale.jobs.ingest.sources.pages.image_paths import BY_NAME, leaves_folder
 from nextscale.jobs.ingest.sources.places import Root
 from nextscale.jobs.ingest.sources.settings import PageSource
@@ -47,10 +47,10 @@ class PageLoader:
     def __init__(self, source: PageSource, shard: Shard, max_bytes: int = 0) -> None:
         self._shard, self._max_bytes = shard, max_bytes
         self._root = Root(storage.absolute(source.uri).rstrip("/"), shard.part)
-        self._loader = Loader(source.uri, shard.files, max_bytes)
-        self._files = {key: file for file in shard.files for key in facts_of(file).get("paths", ())}
+        self._named = NamedFiles(source.uri, shard.files)
+        self._files = self._named.files
 
-    def list_links(self, draft: Draft) -> PageLinks:
+    def list_links(self, draft: PageDraft) -> PageLinks:
         """Return the URLs of those images of a page that are neither embedded nor among the files."""
         page = draft.record
         chosen = [self._choose(page, versions) for versions in draft.choices if versions]
@@ -65,26 +65,28 @@ class PageLoader:
             has_local_images=not all(map(is_url, chosen)),
         )
 
-    def load(self, drafts: Iterable[Draft], wanted: frozenset[str] | None) -> Iterator[PageRecord]:
-        """Yield the wanted pages with their images, except pages that the download stage has not kept."""
-        drafts = (one for one in drafts if wanted is None or one.record.source in wanted)
-        if not (ledger := self._read_ledger(LEDGER)):
-            yield from (self._complete(draft, {}) for draft in drafts)
-            return
+    def defer(self, pages: Iterable[tuple[Draft, Callable[[], PageDraft]]]) -> Iterator[Draft]:
+        """Yield the drafts of the pages that the download stage has not rejected. Finish them in order.
+
+        `pages` has each page's unfinished draft, and a function that parses the page.
+        """
+        ledger, reasons = self._read_ledger(LEDGER), defaultdict[str, dict[str, str]](dict)
         kept = {row["source"] for row in ledger if row["status"] == "kept"}
-        kept = kept if wanted is None else kept & set(map(self._root.name, wanted))
-        reasons = defaultdict[str, dict[str, str]](dict)
         for row in self._read_ledger(URL_LEDGER):
             reasons[row["source"]][row["url"]] = row["reason"]
         tars = Shard("", tuple(file for file in self._shard.files[1:] if file.uri.endswith(".tar")))
-        groups = groupby(iter_pictures(tars, 1 << 62, frozenset(kept)), attrgetter("source"))
-        for draft in drafts:
-            if (name := self._root.name(draft.record.source)) in kept:
-                urls = [url for url, reason in reasons[name].items() if not reason]
-                # The tars are in the order of the pages.
-                images = next(own for page, own in groups if page == name) if urls else ()
-                found = {url: one.image or b"" for url, one in zip(urls, images, strict=True)}
-                yield self._complete(draft, {**reasons[name], **found})
+        # The tars are in the order of the pages, so the images of unfinished pages are skipped.
+        images = iter_pictures(tars, 1 << 62, current := set[str]())
+
+        def finish(name: str, parse: Callable[[], PageDraft]) -> Draft:
+            current.clear()
+            current.add(name)
+            found = {url: reason or next(images).image or b"" for url, reason in reasons[name].items()}
+            return Draft(self._complete(parse(), found))
+
+        for draft, parse in pages:
+            if (name := self._root.name(draft.record.source)) in kept or not ledger:
+                yield replace(draft, finish=partial(finish, name, parse), files=() if ledger else draft.files)
 
     def _read_ledger(self, suffix: str) -> list[dict[str, str]]:
         uris = (file.uri for file in self._shard.files[1:] if file.uri.endswith(suffix))
@@ -92,18 +94,18 @@ class PageLoader:
             row for uri in uris for row in read_table(uri, ["source", "url", "status", "reason"]).to_pylist()
         ]
 
-    def _complete(self, draft: Draft, downloads: _Downloads) -> PageRecord:
+    def _complete(self, draft: PageDraft, downloads: _Downloads) -> PageRecord:
         page, slots, images, room = draft.record, list(draft.record.slots), [], MAX_IMAGE_BYTES
         for number, versions in enumerate(draft.choices):
             if not versions:
                 continue
             chosen, problem = self._choose(page, versions), None
-            try:
-                images.append(self._read(page, chosen, downloads, min(room, self._max_bytes)))
-                room -= len(images[-1])
-            except UnusableError as error:
-                if (problem := error.args[0]) == SOURCE_CHANGED:
-                    return make_changed_record(PageRecord, page.source)
+            image = read_medium(self._find(page, chosen, downloads), min(room, self._max_bytes))
+            if isinstance(image, bytes):
+                images.append(image)
+                room -= len(image)
+            elif (problem := image.reason) == SOURCE_CHANGED:
+                return make_changed_record(PageRecord, page.source)
             file = self._files.get(self._format_key(page, chosen))
             name = self._root.name(file.uri) if file else name_image(chosen).removeprefix(BY_NAME)
             slots[number] = replace(slots[number], name=name, problem=problem)
@@ -119,16 +121,16 @@ class PageLoader:
         largest = max(versions, key=size_of)
         return largest if size_of(largest) >= _PLACEHOLDER_BYTES else next(filter(is_url, versions), largest)
 
-    def _read(self, page: PageRecord, image: Media, downloads: _Downloads, limit: int) -> bytes:
-        if isinstance(image, str) and is_url(image):
-            image = downloads.get(image, "not_downloaded")
-            if isinstance(image, str):
-                raise UnusableError(image)
+    def _find(self, page: PageRecord, image: Media, downloads: _Downloads) -> Medium:
         if isinstance(image, bytes):
-            return self._loader.read(image, limit)
+            return image
+        if is_url(image):
+            return (
+                Unusable(found) if isinstance(found := downloads.get(image, "not_downloaded"), str) else found
+            )
         if (key := self._format_key(page, image)) not in self._files:
-            raise UnusableError("bad_path" if leaves_folder(self._path_of(page), image) else "no_file")
-        return self._loader.read(key, limit)
+            return Unusable("bad_path" if leaves_folder(self._path_of(page), image) else "no_file")
+        return self._named.find(key)
 
     def _format_key(self, page: PageRecord, image: Media) -> str:
         return format_path_key(self._path_of(page), image) if isinstance(image, str) else ""

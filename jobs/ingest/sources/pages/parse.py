@@ -9,7 +9,7 @@ import webencodings
 
 from nextscale.infra.files.text import decode_file, decode_text
 from nextscale.jobs.ingest.sources.names import MARKDOWN, split
-from nextscale.jobs.ingest.sources.pages.drafts import Draft, PageError, require_at_most
+from nextscale.jobs.ingest.sources.pages.drafts import PageDraft, PageError, require_at_most
 from nextscale.jobs.ingest.sources.pages.front_matter import split_front_matter
 from nextscale.jobs.ingest.sources.pages.html_pages import parse_html
 from nextscale.jobs.ingest.sources.pages.html_tree import MAX_CHARACTERS
@@ -27,7 +27,7 @@ _MAX_UNDECODED = 0.01
 """The fraction of a page's characters that may be invalid in the encoding that the page declares."""
 
 
-def parse_page(place: str, data: bytes) -> Draft:
+def parse_page(place: str, data: bytes) -> PageDraft:
     """Parse the content of the file at a location. The draft of an unusable page has a reason."""
     try:
         is_markdown = split(place)[1] in MARKDOWN
@@ -36,7 +36,7 @@ def parse_page(place: str, data: bytes) -> Draft:
             raise PageError("not_text", "a binary file")
         return parse_html(place, render_markdown(text) if is_markdown else _convert_html(text), embedded)
     except PageError as error:
-        return Draft.refuse(place, error.reason, error.detail)
+        return PageDraft.refuse(place, error.reason, error.detail)
 
 
 def _convert_html(text: str) -> Converted:

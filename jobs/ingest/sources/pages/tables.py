@@ -12,20 +12,22 @@ from collections import defaultdict
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from itertools import islice
 from typing import Any
 
 from nextscale.infra.files import storage
 from nextscale.infra.files.git_lfs import refuse_pointers
 from nextscale.infra.files.storage import FileInfo
-from nextscale.jobs.ingest.sources import PageRecord
+from nextscale.jobs.ingest.sources import PageRecord, canonical
+from nextscale.jobs.ingest.sources.drafts import Draft
 from nextscale.jobs.ingest.sources.fetched import PageLinks
 from nextscale.jobs.ingest.sources.layouts.paths import Finder, PathError, Tree
 from nextscale.jobs.ingest.sources.listings.entries import facts_of, with_facts
 from nextscale.jobs.ingest.sources.listings.listing import Listing
 from nextscale.jobs.ingest.sources.mapped.cells import as_media, cell, is_url, parse_nested
 from nextscale.jobs.ingest.sources.names import PICTURES, split
-from nextscale.jobs.ingest.sources.pages.drafts import Draft, DraftBuilder, PageError
+from nextscale.jobs.ingest.sources.pages.drafts import DraftBuilder, PageDraft, PageError
 from nextscale.jobs.ingest.sources.pages.loading import PageLoader, format_path_key
 from nextscale.jobs.ingest.sources.settings import Mmc4Source, PageTableSource
 from nextscale.jobs.ingest.sources.shards import Shard, in_parts
@@ -40,7 +42,7 @@ from nextscale.jobs.ingest.sources.table_reader import (
     split_table,
 )
 from nextscale.jobs.ingest.sources.tabular.parallel_columns import USUAL_COLUMNS, find_parallel_columns
-from nextscale.jobs.ingest.sources.tabular.values import canonical, json_value
+from nextscale.jobs.ingest.sources.tabular.values import json_value
 from nextscale.jobs.ingest.sources.text_files.json_lines import is_zipped_json
 
 WANTED = "Parquet or JSON files with pages"
@@ -72,16 +74,20 @@ def list_shards(source: PageTableSource, files: Sequence[FileInfo]) -> Listing:
     return listing
 
 
-def read(
-    source: PageTableSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
-) -> Iterator[PageRecord]:
-    """Yield the pages of a shard with their downloaded images. `max_bytes` limits each image."""
-    return PageLoader(source, shard, max_bytes).load(_iter_drafts(source, shard), wanted)
+def read_drafts(source: PageTableSource, shard: Shard, max_bytes: int) -> Iterator[Draft]:
+    """Yield a draft for each page of a shard. Finishing it loads the page's images, of `max_bytes` each."""
+    pages = (
+        (Draft(PageRecord(row.place)), partial(_parse, source, shard, row))
+        for row in _iter_rows(source, shard)
+    )
+    return PageLoader(source, shard, max_bytes).defer(pages)
 
 
 def links(source: PageTableSource, shard: Shard) -> Iterator[PageLinks]:
     """Yield the URLs to download for each page of a shard."""
-    return map(PageLoader(source, shard).list_links, _iter_drafts(source, shard))
+    return map(
+        PageLoader(source, shard).list_links, map(partial(_parse, source, shard), _iter_rows(source, shard))
+    )
 
 
 def _list_columns(source: PageTableSource, table: FileInfo | None = None) -> tuple[str, str]:
@@ -130,21 +136,20 @@ def _split_with_images(
         yield part[0][0].start, len(part), [with_facts(one, paths=sorted(own)) for one, own in keys.items()]
 
 
-def _iter_drafts(source: PageTableSource, shard: Shard) -> Iterator[Draft]:
-    table = shard.files[0]
-    columns = _list_columns(source, table)
-    for row in iter_shard(table, shard.start, source.shard_records):
-        try:
-            yield (
-                Draft.refuse(row.place, row.reason, row.detail)
-                if row.reason
-                else _draft(source, row, columns)
-            )
-        except PageError as error:
-            yield Draft.refuse(row.place, error.reason, error.detail)
+def _iter_rows(source: PageTableSource, shard: Shard) -> Iterator[TableRow]:
+    return iter_shard(shard.files[0], shard.start, source.shard_records)
 
 
-def _draft(source: PageTableSource, row: TableRow, columns: tuple[str, str]) -> Draft:
+def _parse(source: PageTableSource, shard: Shard, row: TableRow) -> PageDraft:
+    if row.reason:
+        return PageDraft.refuse(row.place, row.reason, row.detail)
+    try:
+        return _draft(source, row, _list_columns(source, shard.files[0]))
+    except PageError as error:
+        return PageDraft.refuse(row.place, error.reason, error.detail)
+
+
+def _draft(source: PageTableSource, row: TableRow, columns: tuple[str, str]) -> PageDraft:
     page = DraftBuilder()
     texts, images = (parse_nested(row.cells.get(name)) for name in columns)
     if not isinstance(texts, list) or not isinstance(images, list):

@@ -17,23 +17,25 @@ from dataclasses import dataclass, replace
 from functools import partial
 from itertools import islice
 from pathlib import PurePosixPath
-from typing import cast
+from typing import IO, cast
 
 from nextscale.infra.errors import UserError, one_line
 from nextscale.infra.files import storage
 from nextscale.infra.files.storage import FileInfo
 from nextscale.jobs.ingest.sources import DialogueRecord, Turn
+from nextscale.jobs.ingest.sources.drafts import Draft, Medium
 from nextscale.jobs.ingest.sources.layouts.tars import is_tar, iter_headers, open_tar
 from nextscale.jobs.ingest.sources.listings.listing import Listing
 from nextscale.jobs.ingest.sources.mapped.drafts import draft_dialogue
+from nextscale.jobs.ingest.sources.media import refuse_size
 from nextscale.jobs.ingest.sources.published.image_folders import SAMPLE_ENTRIES, find_folders
 from nextscale.jobs.ingest.sources.readers.edit_files import (
     Entry,
+    add_images,
     by_path,
     cut,
     folder_of_shard,
     json_entries,
-    read_files,
     relative,
     with_pictures,
 )
@@ -97,18 +99,16 @@ def list_shards(uri: str, files: Sequence[FileInfo]) -> Listing:
     return listing
 
 
-def read(uri: str, shard: Shard, max_bytes: int, wanted: frozenset[str] | None) -> Iterator[DialogueRecord]:
-    """Yield the dialogues of a shard. A damaged JSON file ends with one `not_json` record."""
+def read_drafts(uri: str, shard: Shard, max_bytes: int) -> Iterator[Draft]:
+    """Yield the drafts of a shard's dialogues. A damaged JSON file ends with one `not_json` record."""
     index, *others = shard.files
     if not shard.records:
-        entries = (one for one in _entries(uri, index, ".", 0) if wanted is None or one.place in wanted)
-        yield from _from_tars(entries, others, max_bytes)
+        yield from _from_tars(_entries(uri, index, ".", 0), others, max_bytes)
         return
     folder = folder_of_shard(uri, shard, _entries(uri, index, ".", shard.start))
     files = by_path(uri, others)
     for entry in islice(_entries(uri, index, folder, shard.start), shard.records):
-        if wanted is None or entry.place in wanted:
-            yield _record(entry, *read_files(entry, uri, files, max_bytes))
+        yield add_images(_record(entry), entry, uri, files)
 
 
 def _entries(uri: str, index: FileInfo, folder: str, start: int) -> Iterator[Entry]:
@@ -127,48 +127,41 @@ def _entry(row: TableRow, folder: str, subset: str) -> Entry:
     return with_pictures(entry, folder, draft.media, None)
 
 
-def _record(entry: Entry, images: Sequence[bytes], reason: str | None, detail: str | None) -> DialogueRecord:
-    turns = entry.turns if isinstance(entry, DialogueEntry) and reason is None else ()
-    return DialogueRecord(entry.place, tuple(images), turns, entry.subset, reason, detail, cells=entry.cells)
+def _record(entry: Entry) -> DialogueRecord:
+    turns = entry.turns if isinstance(entry, DialogueEntry) else ()
+    return DialogueRecord(entry.place, (), turns, entry.subset, cells=entry.cells)
 
 
-def _from_tars(
-    entries: Iterable[Entry], tars: Sequence[FileInfo], max_bytes: int
-) -> Iterator[DialogueRecord]:
-    """Yield dialogue records whose images are streamed from tars.
+def _from_tars(entries: Iterable[Entry], tars: Sequence[FileInfo], max_bytes: int) -> Iterator[Draft]:
+    """Yield the drafts of dialogues whose images are streamed from tars.
 
     Dialogues that need no image come first, followed by the others in the order of the tars. Dialogues whose
     image is in no tar come last, with the reason `no_file`.
     """
-    waiting: dict[str, list[Entry]] = defaultdict(list)
+    waiting: dict[str, list[Draft]] = defaultdict(list)
     for entry in entries:
+        draft = Draft(_record(entry))
         if entry.reason or not entry.pictures:
-            yield _record(entry, (), entry.reason, entry.detail)
+            yield draft.reject(entry.reason, entry.detail) if entry.reason else draft
         elif len(entry.pictures) > 1:
-            yield _record(entry, (), "no_file", "dialogues with several images need them unpacked")
+            yield draft.reject("no_file", "dialogues with several images need them unpacked")
         else:
-            waiting[entry.pictures[0]].append(entry)
+            waiting[entry.pictures[0]].append(draft)
     damage = ""
     for tar in tars:
         try:
-            for name, size, data in _members(tar, waiting, max_bytes):
-                too_large = ("too_many_bytes", f"{size} bytes, the limit is {max_bytes}")
-                for entry in waiting.pop(name):
-                    yield (
-                        _record(entry, (), *too_large) if data is None else _record(entry, [data], None, None)
-                    )
+            for name, image in _members(tar, waiting, max_bytes):
+                yield from (draft.with_media([image]) for draft in waiting.pop(name))
         except tarfile.TarError as error:
             damage = f", and {tar.uri} is damaged: {one_line(error)}"
     for name, missing in waiting.items():
-        yield from (_record(entry, (), "no_file", f"{name} is not in any tar{damage}") for entry in missing)
+        yield from (draft.reject("no_file", f"{name} is not in any tar{damage}") for draft in missing)
 
 
-def _members(
-    tar: FileInfo, waiting: Mapping[str, object], max_bytes: int
-) -> Iterator[tuple[str, int, bytes | None]]:
-    """Yield the path, size and bytes of each tar member that matches a path in `waiting`.
+def _members(tar: FileInfo, waiting: Mapping[str, object], max_bytes: int) -> Iterator[tuple[str, Medium]]:
+    """Yield the path and the bytes of each tar member that matches a path in `waiting`.
 
-    A member's name may have extra leading folders. The bytes are None if the member exceeds `max_bytes`.
+    A member's name may have extra leading folders.
     """
     if not waiting:
         return
@@ -177,7 +170,7 @@ def _members(
             parts = header.name.split("/")
             ends = ("/".join(parts[first:]) for first in range(len(parts)))
             if name := next((end for end in ends if end in waiting), None):
-                content = archive.extractfile(header) if header.size <= max_bytes else None
-                yield name, header.size, content.read() if content else None
+                content = cast(IO[bytes], archive.extractfile(header))
+                yield name, refuse_size(header.size, max_bytes) or content.read()
                 if not waiting:
                     return

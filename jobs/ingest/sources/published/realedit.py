@@ -19,7 +19,8 @@ from itertools import islice
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files.storage import FileInfo
-from nextscale.jobs.ingest.sources import EditRecord, is_text
+from nextscale.jobs.ingest.sources import is_text
+from nextscale.jobs.ingest.sources.drafts import Draft
 from nextscale.jobs.ingest.sources.listings.listing import Listing
 from nextscale.jobs.ingest.sources.published.image_folders import SAMPLE_ENTRIES, find_folders
 from nextscale.jobs.ingest.sources.published.known_tables import MissingColumnError, choose_tables
@@ -28,8 +29,8 @@ from nextscale.jobs.ingest.sources.readers.edit_files import (
     Files,
     by_path,
     cut,
+    draft_entries,
     from_root,
-    read_entries,
     relative,
     require_inside,
     with_pictures,
@@ -69,12 +70,10 @@ def list_shards(source: RealEditSource, files: Sequence[FileInfo]) -> Listing:
     return listing
 
 
-def read(
-    source: RealEditSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
-) -> Iterator[EditRecord]:
-    """Yield the edit records of a shard. An unreadable row gives one record with the reason `not_csv`."""
+def read_drafts(source: RealEditSource, shard: Shard, _max_bytes: int) -> Iterator[Draft]:
+    """Yield the drafts of a shard. An unreadable row gives one record with the reason `not_csv`."""
     entries = _entries(source, shard.files[0], shard.start)
-    yield from read_entries(source.uri, shard, entries, max_bytes, wanted)
+    yield from draft_entries(source.uri, shard, entries)
 
 
 def _open(index: FileInfo) -> tuple[Table, tuple[str, str, str]]:

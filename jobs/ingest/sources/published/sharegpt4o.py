@@ -18,7 +18,7 @@ from pathlib import PurePosixPath
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.files.storage import FileInfo
-from nextscale.jobs.ingest.sources import EditRecord
+from nextscale.jobs.ingest.sources.drafts import Draft
 from nextscale.jobs.ingest.sources.files import codec_of
 from nextscale.jobs.ingest.sources.layouts.tars import is_tar, iter_headers, open_tar
 from nextscale.jobs.ingest.sources.listings.listing import Listing
@@ -27,10 +27,10 @@ from nextscale.jobs.ingest.sources.readers.edit_files import (
     below,
     by_path,
     cut,
+    draft_entries,
     json_entries,
     leaves,
     member,
-    read_entries,
     relative,
     require_inside,
     with_pictures,
@@ -57,12 +57,10 @@ def list_shards(source: ShareGpt4oSource, files: Sequence[FileInfo]) -> Listing:
     return Listing(shards, ignored=dict.fromkeys(others, "prompts without an image to edit"))
 
 
-def read(
-    source: ShareGpt4oSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
-) -> Iterator[EditRecord]:
-    """Yield the edit records of a shard. A damaged JSON file ends the shard with one `not_json` record."""
+def read_drafts(source: ShareGpt4oSource, shard: Shard, _max_bytes: int) -> Iterator[Draft]:
+    """Yield the drafts of a shard. A damaged JSON file ends the shard with one `not_json` record."""
     entries = _entries(source, shard.files[0], shard.start)
-    yield from read_entries(source.uri, shard, entries, max_bytes, wanted)
+    yield from draft_entries(source.uri, shard, entries)
 
 
 def _entries(source: ShareGpt4oSource, json: FileInfo, start: int) -> Iterator[Entry]:

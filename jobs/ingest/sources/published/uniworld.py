@@ -22,7 +22,8 @@ from pathlib import PurePosixPath
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files.storage import FileInfo
-from nextscale.jobs.ingest.sources import EditRecord, is_text
+from nextscale.jobs.ingest.sources import is_text
+from nextscale.jobs.ingest.sources.drafts import Draft
 from nextscale.jobs.ingest.sources.listings.listing import Listing
 from nextscale.jobs.ingest.sources.published.image_folders import SAMPLE_ENTRIES, find_folders
 from nextscale.jobs.ingest.sources.readers.edit_files import (
@@ -31,12 +32,12 @@ from nextscale.jobs.ingest.sources.readers.edit_files import (
     below,
     by_path,
     cut,
+    draft_entries,
     find_file,
     folder_of_shard,
     from_root,
     json_entries,
     leaves,
-    read_entries,
     relative,
     require_inside,
     with_pictures,
@@ -89,10 +90,8 @@ def list_shards(source: UniWorldSource, files: Sequence[FileInfo]) -> Listing:
     )
 
 
-def read(
-    source: UniWorldSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
-) -> Iterator[EditRecord]:
-    """Yield the edit records of a shard. A damaged JSON file ends the shard with one `not_json` record."""
+def read_drafts(source: UniWorldSource, shard: Shard, _max_bytes: int) -> Iterator[Draft]:
+    """Yield the drafts of a shard. A damaged JSON file ends the shard with one `not_json` record."""
     has_index = str(relative(source.uri, shard.files[0])) == WANTED
     json = shard.files[has_index]
     path = str(relative(source.uri, json))
@@ -103,7 +102,7 @@ def read(
         folder = folder_of_shard(source.uri, shard, _entries(json, path, ".", shard.start))
     if folder is None:
         raise UserError(f"{path} is no longer listed", shard.files[0].uri, "Run again to refresh the listing")
-    yield from read_entries(source.uri, shard, _entries(json, path, folder, shard.start), max_bytes, wanted)
+    yield from draft_entries(source.uri, shard, _entries(json, path, folder, shard.start))
 
 
 def _without_index(source: UniWorldSource, known: Files) -> Listing:

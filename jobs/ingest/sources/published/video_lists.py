@@ -27,18 +27,20 @@ from urllib.parse import quote
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files.storage import FileInfo
-from nextscale.jobs.ingest.sources import VideoRecord, caption_text
+from nextscale.jobs.ingest.sources import VideoRecord, canonical, caption_text
+from nextscale.jobs.ingest.sources.drafts import Draft
 from nextscale.jobs.ingest.sources.listings.listing import Listing
 from nextscale.jobs.ingest.sources.mapped.cells import as_caption
 from nextscale.jobs.ingest.sources.names import DATA, PICTURES, VIDEOS, split
 from nextscale.jobs.ingest.sources.published.known_tables import MissingColumnError, choose_tables
 from nextscale.jobs.ingest.sources.settings import KoalaSource, VideoListSource
 from nextscale.jobs.ingest.sources.shards import Shard, in_parts
+from nextscale.jobs.ingest.sources.table_copies import columnar_files
 from nextscale.jobs.ingest.sources.table_reader import TableRow, iter_table
-from nextscale.jobs.ingest.sources.tabular.columnar import Column, columnar_files
+from nextscale.jobs.ingest.sources.tabular.columnar import Column
 from nextscale.jobs.ingest.sources.tabular.columns import format_columns
 from nextscale.jobs.ingest.sources.tabular.spans import parse_seconds
-from nextscale.jobs.ingest.sources.tabular.values import canonical, holds_text
+from nextscale.jobs.ingest.sources.tabular.values import holds_text
 from nextscale.jobs.ingest.sources.text_files.delimited import Table, open_table
 from nextscale.jobs.ingest.sources.text_files.lines import is_seekable
 
@@ -77,39 +79,31 @@ def list_shards(source: VideoListSource, files: Sequence[FileInfo]) -> Listing:
     return listing
 
 
-def read(
-    source: VideoListSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
-) -> Iterator[VideoRecord]:
-    """Yield a shard's video records, restricted to `wanted` if given. No video is read or downloaded."""
+def read_drafts(source: VideoListSource, shard: Shard, _max_bytes: int) -> Iterator[Draft]:
+    """Yield the drafts of a shard's videos. No video is downloaded."""
     file, *others = shard.files
     videos = _by_name(others)
     for row in islice(_rows(type(source), file, shard.start), source.shard_records):
-        if wanted is None or row.place in wanted:
-            record = _koala(row) if isinstance(source, KoalaSource) else VideoRecord(row.place)
-            if row.reason is None and record.reason is None:
-                yield _attach_video(record, _names(row.cells), videos, source.address, max_bytes)
-            else:
-                yield replace(record, reason=record.reason or row.reason, detail=record.detail or row.detail)
+        record = _koala(row) if isinstance(source, KoalaSource) else VideoRecord(row.place)
+        if reason := record.reason or row.reason:
+            yield Draft(record).reject(reason, record.detail or row.detail)
+        else:
+            yield _attach_video(record, _names(row.cells), videos, source.address)
 
 
 def _attach_video(
-    record: VideoRecord, names: tuple[str, ...], videos: Mapping[str, FileInfo], address: str, max_bytes: int
-) -> VideoRecord:
-    """Complete a record with its video's location, or a download URL, or the reason why it has neither.
+    record: VideoRecord, names: tuple[str, ...], videos: Mapping[str, FileInfo], address: str
+) -> Draft:
+    """Build the draft of a record with its video's file, or a download URL, or the reason why it has neither.
 
     `names` are the candidate file names: first that of the clip, if it has one, then that of the whole video.
     """
     name = next((name for name in names if name in videos), None)
     if name is None and address:
-        return replace(record, url=address.replace("{id}", quote(names[-1], safe="")))
+        return Draft(replace(record, url=address.replace("{id}", quote(names[-1], safe=""))))
     if name is None:
-        return replace(record, reason="no_file", detail=f"there is no video {names[-1]}")
-    if videos[name].bytes > max_bytes:
-        detail = f"{videos[name].bytes} bytes, the limit is {max_bytes}"
-        return replace(record, reason="too_many_bytes", detail=detail)
-    if name != names[-1]:
-        record = replace(record, start=0.0, end=None)
-    return replace(record, video=videos[name].uri)
+        return Draft(record).reject("no_file", f"there is no video {names[-1]}")
+    return Draft(record if name == names[-1] else replace(record, start=0.0, end=None), (videos[name],))
 
 
 def _by_name(files: Sequence[FileInfo]) -> dict[str, FileInfo]:

@@ -19,9 +19,8 @@ from unicodedata import normalize
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.files.storage import FileInfo
-from nextscale.infra.outputs.catalogue import SOURCE_CHANGED
-from nextscale.jobs.ingest.sources import EditRecord, is_text
-from nextscale.jobs.ingest.sources.listings.changed_files import CHANGED_DETAIL, has_changed, is_missing_file
+from nextscale.jobs.ingest.sources import AnyRecord, EditRecord, is_text
+from nextscale.jobs.ingest.sources.drafts import Draft, TarMember, Unusable
 from nextscale.jobs.ingest.sources.published.image_folders import find_folders
 from nextscale.jobs.ingest.sources.shards import Shard, in_parts
 from nextscale.jobs.ingest.sources.table_reader import TableRow, iter_table
@@ -30,8 +29,6 @@ from nextscale.jobs.ingest.sources.text_files.lines import read_head
 Files = Mapping[str, FileInfo]
 """The listed files of a source, keyed by their path relative to the source's folder."""
 
-MAX_PICTURES = 16
-"""The maximum number of images per edit, since they are in memory together. A larger edit is not read."""
 
 _MEMBER = re.compile(r"(?P<tar>.*\.tar[^/#]*)#(?P<name>.*):(?P<offset>\d+)", re.DOTALL | re.IGNORECASE)
 
@@ -162,46 +159,32 @@ def cut(
     return shards
 
 
-def read_entries(
-    uri: str, shard: Shard, entries: Iterable[Entry], max_bytes: int, wanted: frozenset[str] | None
-) -> Iterator[EditRecord]:
-    """Read the images of a shard's entries, and yield the edit records.
-
-    `entries` must begin at the shard's start.
-    """
+def draft_entries(uri: str, shard: Shard, entries: Iterable[Entry]) -> Iterator[Draft]:
+    """Yield the drafts of a shard's edits. `entries` must begin at the shard's start."""
     files = by_path(uri, shard.files)
-    for entry in islice(entries, shard.records):
-        if wanted is not None and entry.place not in wanted:
-            continue
-        data, reason, detail = read_files(entry, uri, files, max_bytes)
-        yield EditRecord(
-            entry.place,
-            inputs=tuple(data[:-1]),
-            output=data[-1] if data else None,
-            instruction=entry.instruction,
-            subset=entry.subset,
-            task=entry.task,
-            reason=reason,
-            detail=detail,
-            cells=entry.cells,
-        )
+    return (draft_edit(entry, uri, files) for entry in islice(entries, shard.records))
 
 
-def read_files(
-    entry: Entry, uri: str, files: Files, max_bytes: int
-) -> tuple[list[bytes], str | None, str | None]:
-    """Read the images of an entry, and return `(images, reason, detail)`. A failure gives no images."""
-    reason, detail = (entry.reason, entry.detail) if entry.reason else _problem(entry, uri, files, max_bytes)
-    found = [] if reason else list(filter(None, (find_file(path, files) for path in entry.pictures)))
-    try:
-        images = [_read(file) for file in found]
-    except UserError as error:
-        if not is_missing_file(error):
-            raise
-        return [], SOURCE_CHANGED, CHANGED_DETAIL
-    if any(has_changed(file, compare_time=False) for file in found):
-        return [], SOURCE_CHANGED, CHANGED_DETAIL
-    return images, reason, detail
+def draft_edit(entry: Entry, uri: str, files: Files) -> Draft:
+    """Build the draft of an edit, whose images are among the `files` of the source at `uri`."""
+    fields = {name: getattr(entry, name) for name in ("instruction", "subset", "task", "cells")}
+    return add_images(EditRecord(entry.place, **fields), entry, uri, files)
+
+
+def add_images(record: AnyRecord, entry: Entry, uri: str, files: Files) -> Draft:
+    """Build the draft of an entry's record, with the files that the entry names, or with its reason."""
+    if entry.reason:
+        return Draft(record).reject(entry.reason, entry.detail)
+    return Draft(record).with_media([_find_image(path, uri, files) for path in entry.pictures])
+
+
+def _find_image(path: str, uri: str, files: Files) -> FileInfo | Unusable:
+    if (file := find_file(path, files)) is None:
+        return Unusable("no_file", f"{path} does not exist")
+    if leaves(uri, file):
+        return Unusable("bad_path", f"{path} is a link out of the source's folder")
+    match = _MEMBER.fullmatch(file.uri)
+    return TarMember(match["tar"], file.bytes, file.version, int(match["offset"])) if match else file
 
 
 def folder_of_shard(uri: str, shard: Shard, entries: Iterable[Entry]) -> str:
@@ -235,30 +218,3 @@ def json_entries(json: FileInfo, start: int, make: Callable[[TableRow], Entry]) 
             yield Entry(offset, place, reason=row.reason, detail=row.detail)
         else:
             yield replace(make(replace(row, start=offset, place=place)), cells=row.cells)
-
-
-def _problem(entry: Entry, uri: str, files: Files, max_bytes: int) -> tuple[str | None, str | None]:
-    """Return the reason and detail why an entry's images cannot be read, without reading any of them.
-
-    Both are None if there is no problem.
-    """
-    if len(entry.pictures) > MAX_PICTURES:
-        return (
-            "too_many_pictures",
-            f"{len(entry.pictures)} images, more than the {MAX_PICTURES} that any source may have",
-        )
-    for path in entry.pictures:
-        if (file := find_file(path, files)) is None:
-            return "no_file", f"{path} does not exist"
-        if leaves(uri, file):
-            return "bad_path", f"{path} is a link out of the source's folder"
-        if file.bytes > max_bytes:
-            return "too_many_bytes", f"{path} has {file.bytes} bytes, the limit is {max_bytes}"
-    return None, None
-
-
-def _read(file: FileInfo) -> bytes:
-    match = _MEMBER.fullmatch(file.uri)
-    if match:
-        return storage.read_range(match["tar"], int(match["offset"]), file.bytes)
-    return storage.read_bytes(file.uri)

@@ -15,11 +15,10 @@ from dataclasses import replace
 from functools import cache, partial
 
 from nextscale.infra.errors import UserError
-from nextscale.infra.files import storage
 from nextscale.infra.files.git_lfs import POINTER, pointer_error
 from nextscale.infra.files.storage import FileInfo
-from nextscale.jobs.common.runtime.ahead import Load, ahead
-from nextscale.jobs.ingest.sources import MAX_CAPTION_BYTES, UNREADABLE, Record, json_caption
+from nextscale.jobs.ingest.sources import MAX_CAPTION_BYTES, UNREADABLE, Record, canonical, json_caption
+from nextscale.jobs.ingest.sources.drafts import Draft
 from nextscale.jobs.ingest.sources.layouts.caption_files import decode_caption, holds_boxes, join_captions
 from nextscale.jobs.ingest.sources.layouts.folder_listing import recognise
 from nextscale.jobs.ingest.sources.layouts.groups import Group, folder_of, groups_of
@@ -27,23 +26,12 @@ from nextscale.jobs.ingest.sources.layouts.kohya import captions_in, is_kohya
 from nextscale.jobs.ingest.sources.layouts.lists import OTHER_CAPTIONS
 from nextscale.jobs.ingest.sources.layouts.sidecars import MAX_INFO_BYTES, parse_info, parse_sidecar
 from nextscale.jobs.ingest.sources.layouts.takeout import DESCRIPTION, TAKEN
-from nextscale.jobs.ingest.sources.layouts.zips import (
-    DamagedZipError,
-    name_in_archive,
-    read_file,
-    with_content,
-)
-from nextscale.jobs.ingest.sources.listings.changed_files import (
-    has_changed,
-    is_missing_file,
-    make_changed_record,
-)
+from nextscale.jobs.ingest.sources.layouts.zips import DamagedZipError, name_in_archive, read_file
 from nextscale.jobs.ingest.sources.listings.entries import facts_of
 from nextscale.jobs.ingest.sources.listings.listing import Listing
-from nextscale.jobs.ingest.sources.names import CAPTIONS, PICTURES, split
-from nextscale.jobs.ingest.sources.settings import FolderSource
+from nextscale.jobs.ingest.sources.names import CAPTIONS, PICTURES, VIDEOS, split
+from nextscale.jobs.ingest.sources.settings import FolderSource, VideoFolderSource
 from nextscale.jobs.ingest.sources.shards import Shard
-from nextscale.jobs.ingest.sources.tabular.values import canonical
 
 WANTED = "images"
 
@@ -92,99 +80,40 @@ def cut_into_shards(source: FolderSource, groups: Iterable[Group], full: float =
     return shards
 
 
-def read(
-    source: FolderSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
-) -> Iterator[Record]:
-    """Yield a shard's records with their image bytes, restricted to `wanted` if that is given."""
-
-    neighbours = cache(partial(_join_captions, shard))
-
-    def read_one(pair: tuple[FileInfo, Group]) -> Record:
-        record = _describe_file(
-            *pair, max_bytes, source.caption_key, neighbours, is_reread=wanted is not None
-        )
-        return with_content(record, pair[0])
-
-    # A store needs a request for each file, so several files are read at once.
-    is_remote = all(storage.is_remote(file.uri) and not name_in_archive(file) for file in shard.files)
-    at_once = storage._REQUESTS if is_remote else 0
-    files = _list_media(shard, wanted, PICTURES)
-    yield from ahead(files, read_one, lambda pair: Load(1, pair[0].bytes), 2 * at_once, at_once)
-
-
-def describe(
-    shard: Shard,
-    max_bytes: int,
-    wanted: frozenset[str] | None,
-    kind: frozenset[str] = PICTURES,
-    caption_key: str | None = None,
-) -> Iterator[Record]:
-    """Yield a shard's records with their captions and metadata, but without reading their images.
+def read_drafts(source: FolderSource, shard: Shard, _max_bytes: int) -> Iterator[Draft]:
+    """Yield a draft for each image or video of a shard. Finishing it reads its caption file and its sidecar.
 
     Images that differ only in their extension and share a caption file are marked in `detail`. Curation keeps
     only the first of them that passes the filters.
-
-    Raises:
-        UserError: a caption file is a Git LFS pointer.
     """
     neighbours = cache(partial(_join_captions, shard))
-    for file, group in _list_media(shard, wanted, kind):
-        yield _describe_file(file, group, max_bytes, caption_key, neighbours, is_reread=wanted is not None)
+    for group in groups_of(shard.files, VIDEOS if isinstance(source, VideoFolderSource) else PICTURES):
+        for file in group.media:
+            record, facts = Record(file.uri, group=folder_of(file)), facts_of(file)
+            if "reason" in facts:
+                yield Draft(record).reject(facts["reason"], facts["detail"])
+            else:
+                finish = partial(_finish, file, group, source.caption_key, neighbours)
+                files = (*group.media, *group.captions, *group.sidecars)
+                yield Draft(record, (file,), finish=finish, files=files)
 
 
-def _list_media(
-    shard: Shard, wanted: frozenset[str] | None, kind: frozenset[str]
-) -> Iterator[tuple[FileInfo, Group]]:
-    for group in groups_of(shard.files, kind):
-        yield from ((file, group) for file in group.media if wanted is None or file.uri in wanted)
+def _finish(file: FileInfo, group: Group, caption_key: str | None, neighbours: _Neighbours) -> Draft:
+    """Build the draft of an image or video with its caption and metadata.
 
-
-def _describe_file(
-    file: FileInfo,
-    group: Group,
-    max_bytes: int,
-    caption_key: str | None,
-    neighbours: _Neighbours,
-    *,
-    is_reread: bool,
-) -> Record:
-    """Build the record of an image or video file, with its caption and metadata but without its bytes.
-
-    The record gets the reason `source_changed` if the file, its caption file or its `.json` has changed since
-    the listing. That check is skipped if `is_reread`, because a stage that reads a record again has stored
-    its caption, and compares the content itself.
+    Raises:
+        UserError: the caption file is a Git LFS pointer.
     """
-    sidecar = group.sidecar_of(file)
-    try:
-        record = _record(file, group, max_bytes, neighbours)
-        record = _with_sidecar(record, sidecar, caption_key) if sidecar and not record.reason else record
-    except UserError as error:
-        if not is_missing_file(error):
-            raise
-        return Record(file.uri, group=folder_of(file)) if is_reread else make_changed_record(Record, file.uri)
-    if is_reread or record.reason:
-        return record
-    files = filter(None, (file, group.caption_of(file), sidecar))
-    is_resized = any(has_changed(one, compare_time=False) for one in files)
-    return make_changed_record(Record, file.uri) if is_resized else record
-
-
-def _record(file: FileInfo, group: Group, max_bytes: int, neighbours: _Neighbours) -> Record:
-    facts, folder = facts_of(file), folder_of(file)
-    if "reason" in facts:
-        return Record(file.uri, group=folder, reason=facts["reason"], detail=facts["detail"])
-    if file.bytes > max_bytes:
-        detail = f"{file.bytes} bytes, the limit is {max_bytes}"
-        return Record(file.uri, group=folder, reason="too_many_bytes", detail=detail)
+    facts = facts_of(file)
     caption, problem = facts.get("caption"), facts.get("caption_problem")
     metadata = canonical(json.loads(facts.get("columns", "{}")) | json.loads(facts.get("metadata") or "{}"))
-    record = Record(file.uri, None, caption, problem, group=folder, metadata=metadata)
-    if caption or problem or (own := group.caption_of(file)) is None:
-        return record
-    if len(group.endings) > 1:
+    record = Record(file.uri, None, caption, problem, group=folder_of(file), metadata=metadata)
+    if not (caption or problem) and (own := group.caption_of(file)):
         sharing = {split(other.uri)[1] for other in group.media if group.caption_of(other) == own}
-        record = replace(record, detail=f"shares the caption {own.uri}" if len(sharing) > 1 else None)
-    return _with_caption(record, own, neighbours)
+        record = record.with_fields(detail=f"shares the caption {own.uri}" if len(sharing) > 1 else None)
+        record = _with_caption(record, own, neighbours)
+    sidecar = group.sidecar_of(file)
+    return Draft(_with_sidecar(record, sidecar, caption_key) if sidecar else record, (file,))
 
 
 def _with_sidecar(record: Record, file: FileInfo, caption_key: str | None) -> Record:

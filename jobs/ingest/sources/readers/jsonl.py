@@ -13,6 +13,7 @@ import re
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from typing import Any
 from unicodedata import normalize
 
@@ -21,7 +22,8 @@ from nextscale.infra.files import storage
 from nextscale.infra.files.git_lfs import refuse_pointers
 from nextscale.infra.files.storage import FileInfo
 from nextscale.infra.outputs.manifest import digest
-from nextscale.jobs.ingest.sources import MAX_CAPTION_BYTES, Record, json_caption
+from nextscale.jobs.ingest.sources import MAX_CAPTION_BYTES, Record, canonical, json_caption
+from nextscale.jobs.ingest.sources.drafts import Draft, Unusable
 from nextscale.jobs.ingest.sources.files import is_jsonl
 from nextscale.jobs.ingest.sources.listings.listing import Listing
 from nextscale.jobs.ingest.sources.names import PICTURES, split
@@ -30,7 +32,7 @@ from nextscale.jobs.ingest.sources.settings import JsonlSource
 from nextscale.jobs.ingest.sources.shards import Shard
 from nextscale.jobs.ingest.sources.table_reader import TableRow, iter_table
 from nextscale.jobs.ingest.sources.tabular.columns import format_columns
-from nextscale.jobs.ingest.sources.tabular.values import canonical, json_value
+from nextscale.jobs.ingest.sources.tabular.values import json_value
 
 WANTED = ".jsonl files"
 
@@ -116,17 +118,16 @@ class _Survey:
         return [f"no line has the key {missing}, so there are no captions. {fix}"] if wrong else []
 
 
-def read(
-    source: JsonlSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
-) -> Iterator[Record]:
-    """Yield a record per line of the shard. A damaged file ends with one `damaged` record."""
-    rows = iter_rows(shard, LINE_BYTES)
-    return (_record(source, row, max_bytes) for row in rows if wanted is None or row.place in wanted)
+def read_drafts(source: JsonlSource, shard: Shard, _max_bytes: int) -> Iterator[Draft]:
+    """Yield a draft per line of the shard. A damaged file ends with one `damaged` record."""
+    for line in iter_rows(shard, LINE_BYTES):
+        if line.reason:
+            yield Draft(Record(line.place, reason=line.reason, detail=line.detail))
+        else:
+            yield Draft(Record(line.place), finish=partial(_draft, source, line))
 
 
-def _record(source: JsonlSource, line: TableRow, max_bytes: int) -> Record:
-    if line.reason:
-        return Record(line.place, reason=line.reason, detail=line.detail)
+def _draft(source: JsonlSource, line: TableRow) -> Draft:
     place, said, row = line.place, line.cells, json_value(line.cells)
     path = row.pop(source.image_key, None)
     # JSON can encode lone surrogates, which `json_value` replaces. A key that matches only after that
@@ -134,37 +135,26 @@ def _record(source: JsonlSource, line: TableRow, max_bytes: int) -> Record:
     replaced = row.pop(source.caption_key, None) is not None and source.caption_key not in said
     caption, problem = (None, "caption_invalid") if replaced else json_caption(said.get(source.caption_key))
     root = storage.absolute(source.uri).rstrip("/")
-    image, reason, detail = read_named(root, _folder(place.rpartition("#")[0]), path, max_bytes)
-    return Record(
-        place, image, caption, problem, reason=reason, detail=detail, metadata=canonical(row), cells=said
-    )
+    image = find_named(root, _folder(place.rpartition("#")[0]), path)
+    return Draft(Record(place, None, caption, problem, metadata=canonical(row), cells=said), (image,))
 
 
 def _folder(uri: str) -> str:
     return uri.rpartition("/")[0]
 
 
-def read_named(
-    root: str, folder: str, path: Any, max_bytes: int
-) -> tuple[bytes | None, str | None, str | None]:
-    """Read the image at a path taken from a list in `folder`, and return `(bytes, reason, detail)`.
-
-    The bytes are None if the image cannot be read. Otherwise, the reason and the detail are None.
-    """
+def find_named(root: str, folder: str, path: Any) -> FileInfo | Unusable:
+    """Return the file at a path taken from a list in `folder`, or the reason why there is none."""
     if not isinstance(path, str) or not path:
-        return None, "no_image", "the line has no path"
+        return Unusable("no_image", "the line has no path")
     try:
         top = root if storage.is_absolute(path) else folder
-        uris = (_resolve_inside(top, place) for place in _places(root, folder, path))
-        uri = next(filter(storage.exists, uris), None)
+        uri = next(
+            (one for one in _places(root, folder, path) if storage.exists(_resolve_inside(top, one))), None
+        )
     except ValueError as error:
-        return None, "bad_path", str(error)
-    if uri is None:
-        return None, "missing_file", f"no file {path}"
-    size = storage.file_info(uri).bytes
-    if size > max_bytes:
-        return None, "too_many_bytes", f"{size} bytes, the limit is {max_bytes}"
-    return storage.read_bytes(uri), None, None
+        return Unusable("bad_path", str(error))
+    return storage.file_info(uri) if uri else Unusable("missing_file", f"no file {path}")
 
 
 def _places(root: str, folder: str, path: str) -> Iterator[str]:

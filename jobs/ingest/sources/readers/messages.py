@@ -20,15 +20,10 @@ from typing import Any
 
 from nextscale.infra.files.storage import FileInfo
 from nextscale.jobs.ingest.sources import ChatRecord, TextRecord, Turn
+from nextscale.jobs.ingest.sources.drafts import Draft
 from nextscale.jobs.ingest.sources.files import is_jsonl
 from nextscale.jobs.ingest.sources.listings.listing import Listing
 from nextscale.jobs.ingest.sources.mapped.cells import parse_nested
-from nextscale.jobs.ingest.sources.mapped.turns import (
-    apply_row_mask,
-    drop_masked_end,
-    find_objection,
-    parse_message,
-)
 from nextscale.jobs.ingest.sources.readers.rendered_chats import split_rendered_chat
 from nextscale.jobs.ingest.sources.readers.texts import ESCAPES, checked, iter_rows, map_rows, may_have_rows
 from nextscale.jobs.ingest.sources.settings import MessagesSource
@@ -45,6 +40,12 @@ from nextscale.jobs.ingest.sources.tabular.columnar import (
     read_schema,
 )
 from nextscale.jobs.ingest.sources.text_files.json_lines import is_json
+from nextscale.jobs.ingest.sources.turns import (
+    apply_row_mask,
+    drop_masked_end,
+    find_objection,
+    parse_message,
+)
 
 WANTED = ".jsonl or .parquet files"
 
@@ -70,9 +71,7 @@ def list_shards(source: MessagesSource, files: Sequence[FileInfo]) -> Listing:
     return listing
 
 
-def read(
-    source: MessagesSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
-) -> Iterator[TextRecord]:
+def read_drafts(source: MessagesSource, shard: Shard, max_bytes: int) -> Iterator[Draft]:
     """Yield the dialogues of a shard, one at a time.
 
     Raises:
@@ -82,7 +81,7 @@ def read(
     names = schema.names if is_columnar(file.uri) and (schema := read_schema(file)) else []
     required = [Column(next((one for one in keys if one in names), keys[0]))]
     rows = iter_rows(shard, ESCAPES * max_bytes, keys, required)
-    return map_rows(rows, partial(_record, keys=keys, max_bytes=max_bytes), wanted)
+    return map_rows(rows, partial(_record, keys=keys, max_bytes=max_bytes))
 
 
 def parse_rendered_chat(record: TextRecord, max_bytes: int) -> TextRecord:

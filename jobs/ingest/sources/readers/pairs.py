@@ -15,6 +15,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
+from itertools import chain
 from pathlib import PurePosixPath
 from typing import Any
 
@@ -22,13 +23,12 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.files.storage import FileInfo
 from nextscale.infra.files.text import decode_text
-from nextscale.infra.outputs.catalogue import SOURCE_CHANGED
 from nextscale.jobs.ingest.sources import UNREADABLE, EditRecord, json_caption
+from nextscale.jobs.ingest.sources.drafts import Draft
 from nextscale.jobs.ingest.sources.layouts.lists import Lists
 from nextscale.jobs.ingest.sources.layouts.pair_names import is_pattern, sort_into_folders
 from nextscale.jobs.ingest.sources.layouts.paths import Tree
 from nextscale.jobs.ingest.sources.layouts.sidecars import parse_sidecar
-from nextscale.jobs.ingest.sources.listings.changed_files import CHANGED_DETAIL, is_missing_file
 from nextscale.jobs.ingest.sources.listings.entries import facts_of, is_lost_row
 from nextscale.jobs.ingest.sources.listings.listing import Listing
 from nextscale.jobs.ingest.sources.names import CAPTIONS, PICTURES, split
@@ -36,8 +36,8 @@ from nextscale.jobs.ingest.sources.readers.edit_files import (
     Entry,
     Files,
     by_path,
+    draft_edit,
     leaves,
-    read_entries,
     relative,
 )
 from nextscale.jobs.ingest.sources.selection.split_names import is_split
@@ -109,18 +109,22 @@ def find_output(source: PairsSource, edit: Sequence[FileInfo]) -> FileInfo:
     return next((file for file in images if f"/{source.outputs}/" in file.uri[len(root) :]), images[0])
 
 
-def read(
-    source: PairsSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
-) -> Iterator[EditRecord]:
-    """Yield the edit records of a shard, each with its images and its instruction."""
+def read_drafts(source: PairsSource, shard: Shard, _max_bytes: int) -> Iterator[Draft]:
+    """Yield a draft for each edit of a shard. Finishing it reads its instruction."""
     known = _index_files(source, [file for file in shard.files if "reason" not in facts_of(file)])
-    entries = [
-        replace(entry, pictures=tuple(str(relative(source.uri, known[path])) for path in entry.pictures))
-        for entry in (_entry(source, paths, known) for paths in _by_name(source, known).values())
-    ]
-    lost = ((file.uri, facts_of(file)) for file in shard.files if "reason" in facts_of(file))
-    entries += (Entry(0, uri, reason=facts["reason"], detail=facts["detail"]) for uri, facts in lost)
-    yield from read_entries(source.uri, shard, entries, max_bytes, wanted)
+
+    def finish(paths: Sequence[str]) -> Draft:
+        entry, files = _entry(source, paths, known), [known[path] for path in paths]
+        pictures = tuple(str(relative(source.uri, known[path])) for path in entry.pictures)
+        return draft_edit(replace(entry, pictures=pictures), source.uri, by_path(source.uri, files))
+
+    for paths in _by_name(source, known).values():
+        after, inputs = _sort_images(source, paths)
+        record = EditRecord(known[next(chain(after, *inputs.values()))].uri)
+        yield Draft(record, finish=partial(finish, paths), files=tuple(known[path] for path in paths))
+    for file in shard.files:
+        if "reason" in (facts := facts_of(file)):
+            yield Draft(EditRecord(file.uri, reason=facts["reason"], detail=facts["detail"]))
 
 
 def _index_files(source: PairsSource, files: Sequence[FileInfo]) -> Files:
@@ -221,10 +225,16 @@ def _texts(paths: Sequence[str], endings: Sequence[str]) -> list[str]:
     return [path for path in paths if split(path)[1] in endings]
 
 
-def _entry(source: PairsSource, paths: Sequence[str], known: Files) -> Entry:
+def _sort_images(source: PairsSource, paths: Sequence[str]) -> tuple[list[str], dict[str, list[str]]]:
+    """Return an edit's outputs, and its inputs in order for each folder of inputs."""
     after = _images(paths, source.outputs)
     number = partial(_input_number, outputs=after)
-    inputs = {folder: sorted(_images(paths, folder), key=number) for folder in as_names(source.inputs)}
+    return after, {folder: sorted(_images(paths, folder), key=number) for folder in as_names(source.inputs)}
+
+
+def _entry(source: PairsSource, paths: Sequence[str], known: Files) -> Entry:
+    after, inputs = _sort_images(source, paths)
+    number = partial(_input_number, outputs=after)
     before = [path for own in inputs.values() for path in own]
     rows = (json.loads(facts_of(known[path]).get("metadata") or "{}") for path in (*after, *before))
     place, cells = known[(after or before)[0]].uri, next(filter(None, rows), None)
@@ -276,10 +286,6 @@ def _read_instruction(source: PairsSource, path: str, file: FileInfo) -> dict[st
             return {"instruction": decode_text(data).strip()}
     except UnicodeDecodeError:
         return {"reason": "not_utf8", "detail": f"{path} is not UTF-8"}
-    except UserError as error:
-        if not is_missing_file(error):
-            raise
-        return {"reason": SOURCE_CHANGED, "detail": CHANGED_DETAIL}
     if UNREADABLE in (values := parse_sidecar(data)):
         return {"reason": "not_json", "detail": f"{path} is not a JSON object"}
     keys = [source.caption_key] if source.caption_key else _SIDECAR_KEYS

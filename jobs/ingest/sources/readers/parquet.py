@@ -29,14 +29,15 @@ import pyarrow as pa
 from nextscale.infra.files import storage
 from nextscale.infra.files.storage import FileInfo
 from nextscale.infra.outputs.manifest import digest
-from nextscale.jobs.ingest.sources import AnyRecord, Record
+from nextscale.jobs.ingest.sources import Record
 from nextscale.jobs.ingest.sources.classes import name_class
+from nextscale.jobs.ingest.sources.drafts import Draft
 from nextscale.jobs.ingest.sources.listings.listing import Listing
 from nextscale.jobs.ingest.sources.mapped.drafts import draft_dialogue, draft_records
-from nextscale.jobs.ingest.sources.mapped.media import Loader
+from nextscale.jobs.ingest.sources.mapped.media import NamedFiles, resolve_row
 from nextscale.jobs.ingest.sources.names import PICTURES, split
 from nextscale.jobs.ingest.sources.published import llava_json
-from nextscale.jobs.ingest.sources.readers.jsonl import read_named
+from nextscale.jobs.ingest.sources.readers.jsonl import find_named
 from nextscale.jobs.ingest.sources.selection.conditions import read_class_names
 from nextscale.jobs.ingest.sources.selection.rows import RowSelector
 from nextscale.jobs.ingest.sources.settings import (
@@ -49,17 +50,10 @@ from nextscale.jobs.ingest.sources.settings import (
     TripletParquetSource,
 )
 from nextscale.jobs.ingest.sources.shards import NAMES_FILES, Shard
-from nextscale.jobs.ingest.sources.table_copies import find_copies
+from nextscale.jobs.ingest.sources.table_copies import columnar_files, find_copies
 from nextscale.jobs.ingest.sources.table_reader import TableRow, iter_table
-from nextscale.jobs.ingest.sources.tabular.columnar import (
-    Column,
-    Lost,
-    columnar_files,
-    count_rows,
-    is_columnar,
-    iter_rows,
-    read_schema,
-)
+from nextscale.jobs.ingest.sources.tabular.arrow_files import is_arrow
+from nextscale.jobs.ingest.sources.tabular.columnar import Column, count_rows, is_columnar, read_schema
 from nextscale.jobs.ingest.sources.tabular.columns import column_key, find_column
 from nextscale.jobs.ingest.sources.tabular.url_columns import (
     SAMPLE_ROWS,
@@ -67,16 +61,13 @@ from nextscale.jobs.ingest.sources.tabular.url_columns import (
     only_candidate,
 )
 from nextscale.jobs.ingest.sources.tabular.values import (
-    Row,
+    caption_in,
     holds_captions,
     holds_pictures,
     holds_text,
     is_list,
     is_text,
     metadata_json,
-    picture_bytes,
-    plain,
-    text,
 )
 
 WANTED = ".parquet files"
@@ -98,6 +89,8 @@ def list_shards(source: AnyTable, files: Sequence[FileInfo]) -> Listing:
         UserError: the columns of the first file are ambiguous.
     """
     tables, listing = columnar_files(files), Listing()
+    if isinstance(source, ParquetSource) and (others := _beside_arrow(tables)):
+        tables, listing.ignored = [one for one in tables if one.uri not in others], others
     if isinstance(source, LlavaOneVisionSource):
         listing = llava_json.list_shards(source.uri, files)
     elif isinstance(source, MegaMathSource):
@@ -117,33 +110,25 @@ def list_shards(source: AnyTable, files: Sequence[FileInfo]) -> Listing:
     return listing
 
 
-def read(
-    source: AnyTable, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
-) -> Iterator[AnyRecord]:
-    """Yield a record per row of the shard. Rows lost to damage have the reason `not_parquet`.
+def read_drafts(source: AnyTable, shard: Shard, max_bytes: int) -> Iterator[Draft]:
+    """Yield a draft per row of the shard. Rows lost to damage have the reason `not_parquet`.
 
     Raises:
         UserError: a column is missing or has the wrong type.
     """
-    if not is_columnar(shard.files[0].uri):
-        yield from llava_json.read(source.uri, shard, max_bytes, wanted)
-        return
-    columns = _columns(source, shard.files[0])
-    uri = shard.files[0].uri
+    if not is_columnar((file := shard.files[0]).uri):
+        return llava_json.read_drafts(source.uri, shard, max_bytes)
+    columns = _columns(source, file)
+    others = (
+        not isinstance(source, MegaMathSource)
+        or bool(source.splits)
+        or RowSelector(source, shard).needs_cells
+    )
+    rows = iter_table(file.uri, shard.start, shard.records or None, required=columns, others=others)
     if isinstance(source, MegaMathSource | LlavaOneVisionSource):
-        needs_all = RowSelector(source, shard).needs_cells or bool(source.splits)
-        others = needs_all or isinstance(source, LlavaOneVisionSource)
-        rows = iter_table(uri, shard.start, shard.records or None, required=columns, others=others)
-        yield from (_map_row(source, row, max_bytes) for row in rows if wanted is None or row.place in wanted)
-        return
-    counted = isinstance(source, CommonCatalogSource)
-    label, names = ("", []) if columns[1:] else _find_labels(shard.files[0])
-    for place, row in iter_rows(uri, columns, shard.start, shard.records or None):
-        if wanted is None or place in wanted:
-            record = _picture(source.uri, place, row, max_bytes, columns, keep_caption=counted)
-            if names and not isinstance(row, Lost):
-                record = replace(record, metadata=name_class(record.metadata, plain(row[label]), names))
-            yield record
+        return (_map_row(source, row, max_bytes) for row in rows)
+    labels = ("", []) if columns[1:] else _find_labels(file)
+    return (_draft_image(row, [one.name for one in columns[:2]], labels, source.uri) for row in rows)
 
 
 def _find_labels(file: FileInfo) -> tuple[str, list[Any]]:
@@ -151,6 +136,14 @@ def _find_labels(file: FileInfo) -> tuple[str, list[Any]]:
     schema = read_schema(file)
     found = ((one, read_class_names(schema, one)) for one in (schema.names if schema else ()))
     return next((pair for pair in found if pair[1]), ("", []))
+
+
+def _beside_arrow(tables: Sequence[FileInfo]) -> dict[str, str]:
+    """Return the Parquet files without images beside a saved dataset, each with the reason to ignore it."""
+    others = [file for file in tables if not is_arrow(file.uri)]
+    schemas = ((file, read_schema(file)) for file in others if len(others) < len(tables))
+    plain = (file.uri for file, schema in schemas if schema and not any(map(holds_pictures, schema.types)))
+    return dict.fromkeys(plain, "a table without images, beside the Arrow files of a dataset")
 
 
 def _without_text(tables: Sequence[FileInfo]) -> dict[str, str]:
@@ -190,8 +183,8 @@ def _picture_columns(source: ParquetSource, file: FileInfo) -> tuple[str, str]:
         columns = [
             Column(field.name) for field in schema if holds_captions(field.type) and field.name != image
         ]
-        rows = (row for _, row in iter_rows(file.uri, columns, 0, SAMPLE_ROWS, others=False))
-        sample = [{name: text(row[name])[0] for name in row} for row in rows if not isinstance(row, Lost)]
+        rows = iter_table(file.uri, count=SAMPLE_ROWS, required=columns, others=False)
+        sample = [{name: caption_in(one)[0] for name, one in row.cells.items()} for row in rows if row.cells]
         caption = guess_caption_column(sample, image or "", file.uri)
         return image or source.image_column, caption or ""
     return image or source.image_column, caption or source.caption_column
@@ -232,39 +225,34 @@ def _holds_turns(type_: pa.DataType) -> bool:
     )
 
 
-def _picture(
-    root: str, place: str, row: Row | Lost, max_bytes: int, columns: Sequence[Column], keep_caption: bool
-) -> Record:
-    """Build the image record for a Parquet row. With `keep_caption`, an imageless row keeps its caption."""
-    if isinstance(row, Lost):
-        return Record(place, reason="not_parquet", detail=row.problem)
-    picture, *captions = (column.name for column in columns[:2])
-    image, reason, detail = picture_bytes(row[picture]), None, None
-    if image is None and (path := _path_in(row[picture])):
-        root = storage.absolute(root).rstrip("/")
-        for folder in dict.fromkeys([place.rpartition("#")[0].rpartition("/")[0], root]):
-            image, reason, detail = read_named(root, folder, path, max_bytes)
-            if reason != "missing_file":
+def _draft_image(row: TableRow, columns: Sequence[str], labels: tuple[str, list[Any]], root: str) -> Draft:
+    """Build the draft of a row from its columns of images and of captions, and from its class label."""
+    if row.reason:
+        return Draft(Record(row.place, reason=row.reason, detail=row.detail))
+    (image, path), caption = (
+        _parse_image(row.cells[columns[0]]),
+        row.cells[columns[1]] if columns[1:] else None,
+    )
+    metadata = name_class(metadata_json(row.cells, columns), row.cells.get(labels[0]), labels[1])
+    record = Record(row.place, None, *caption_in(caption), metadata=metadata)
+    if image is not None:
+        return Draft(record, (image,))
+    if not path:
+        return Draft(record).reject("no_image", "the row has no image")
+    root = storage.absolute(root).rstrip("/")
+
+    def find_file() -> Draft:
+        for folder in dict.fromkeys([row.place.rpartition("#")[0].rpartition("/")[0], root]):
+            if getattr(file := find_named(root, folder, path), "reason", None) != "missing_file":
                 break
-    elif image is None:
-        reason, detail = "no_image", "the row has no image"
-    elif len(image) > max_bytes:
-        reason, detail = "too_many_bytes", f"{len(image)} bytes, the limit is {max_bytes}"
-        image = None
-    if image is None and not keep_caption:
-        return Record(place, reason=reason, detail=detail)
-    words, problem = text(row[captions[0]]) if captions else (None, None)
-    metadata = metadata_json(row, (picture, *captions))
-    return Record(place, image, words, problem, reason=reason, detail=detail, metadata=metadata)
+        return Draft(record, (file,))
+
+    return Draft(record, finish=find_file)
 
 
-def _path_in(cell: Any) -> str | None:
-    """Return the `path` in a Hugging Face image struct, or None if the cell has none.
-
-    `datasets` saves only the path, without the bytes, if the image is a file on disk.
-    """
-    is_struct = cell.is_valid and pa.types.is_struct(cell.type) and cell.type.get_field_index("path") >= 0
-    return text(cell["path"])[0] if is_struct else None
+def _parse_image(cell: Any) -> tuple[bytes | None, str | None]:
+    """Return the bytes and the path in a cell. Hugging Face `datasets` may save only an image's path."""
+    return (cell["bytes"], caption_in(cell.get("path"))[0]) if isinstance(cell, dict) else (cell, None)
 
 
 def _with_images(
@@ -280,12 +268,10 @@ def _with_images(
     if not images or read_schema(first) is None:
         return
     column = _columns(source, first)[0]
-    cells = (
-        row[column.name]
-        for _, row in iter_rows(first.uri, [column], 0, 16, others=False)
-        if not isinstance(row, Lost)
-    )
-    if any(picture_bytes(cell) is None and _path_in(cell) for cell in cells):
+    rows = iter_table(first.uri, count=16, required=[column], others=False)
+    if any(
+        image is None and path for image, path in (_parse_image(row.cells.get(column.name)) for row in rows)
+    ):
         listing.companions |= {file.uri for file in images}
         state = digest([(file.uri.rpartition("/")[2], file.bytes, file.version) for file in images])
         for number, (file,) in enumerate(shard.files for shard in shards):
@@ -294,10 +280,10 @@ def _with_images(
             )
 
 
-def _map_row(source: LlavaOneVisionSource | MegaMathSource, row: TableRow, max_bytes: int) -> AnyRecord:
-    """Build the record of a row as `kind: table` would with the dataset's mapping of columns."""
+def _map_row(source: LlavaOneVisionSource | MegaMathSource, row: TableRow, max_bytes: int) -> Draft:
+    """Build the draft of a row as `kind: table` would with the dataset's mapping of columns."""
     if isinstance(source, MegaMathSource) or row.reason:
         (draft,) = draft_records(row, _MAPPINGS[type(source)], "")
     else:
         draft = draft_dialogue(row, llava_json.COLUMNS, null_is_text=True)
-    return Loader(source.uri, (), max_bytes).load(draft).with_fields(cells=row.cells)
+    return resolve_row(draft, row, NamedFiles(source.uri, ()), max_bytes)

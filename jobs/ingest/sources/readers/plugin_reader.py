@@ -16,6 +16,7 @@ import pyarrow.parquet as pq
 from nextscale.infra.files import storage
 from nextscale.infra.files.storage import FileInfo
 from nextscale.jobs.ingest.sources import RECORD_TYPES, AnyRecord, ImageSlot, Turn
+from nextscale.jobs.ingest.sources.drafts import Draft
 from nextscale.jobs.ingest.sources.settings import PluginSource
 from nextscale.jobs.ingest.sources.shards import Shard
 
@@ -57,18 +58,14 @@ def sizes(values: dict[str, Any]) -> list[int]:
     return [len(one) for some in found for one in ([some] if isinstance(some, bytes) else some)]
 
 
-def read(
-    _source: PluginSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
-) -> Iterator[AnyRecord]:
+def read_drafts(_source: PluginSource, shard: Shard, max_bytes: int) -> Iterator[Draft]:
     """Yield the stored records of an imported shard. A shard that is not imported yet yields nothing."""
     for file in (file for file in shard.files if file.uri.endswith(SUFFIX)):
         with storage.open_input(file.uri) as stream:
             table = pq.ParquetFile(stream)
             kind = RECORD_TYPES[table.schema_arrow.metadata[_FAMILY].decode()]
             rows = (row for batch in table.iter_batches(16) for row in batch.to_pylist())
-            yield from (
-                _record(kind, row, max_bytes) for row in rows if wanted is None or row["source"] in wanted
-            )
+            yield from (Draft(_record(kind, row, max_bytes)) for row in rows)
 
 
 def _record(kind: type[AnyRecord], row: dict[str, Any], max_bytes: int) -> AnyRecord:

@@ -13,6 +13,7 @@ from typing import Any
 
 from nextscale.infra.files.storage import FileInfo
 from nextscale.jobs.ingest.sources import TextRecord
+from nextscale.jobs.ingest.sources.drafts import Draft
 from nextscale.jobs.ingest.sources.files import is_jsonl
 from nextscale.jobs.ingest.sources.listings.entries import facts_of
 from nextscale.jobs.ingest.sources.listings.listing import Listing
@@ -50,12 +51,10 @@ def list_shards(source: TextJsonlSource | NemotronCcSource, files: Sequence[File
     return listing
 
 
-def read(
-    source: TextJsonlSource | NemotronCcSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
-) -> Iterator[TextRecord]:
-    """Yield a text record per line of the shard. A damaged file ends with one `damaged` record."""
+def read_drafts(source: TextJsonlSource | NemotronCcSource, shard: Shard, max_bytes: int) -> Iterator[Draft]:
+    """Yield a text per line of the shard. A damaged file ends with one `damaged` record."""
     record = partial(_record, key=_key(source), max_bytes=max_bytes)
-    return map_rows(iter_rows(shard, ESCAPES * max_bytes), record, wanted)
+    return map_rows(iter_rows(shard, ESCAPES * max_bytes), record)
 
 
 def iter_rows(
@@ -75,17 +74,13 @@ def iter_rows(
     )
 
 
-def map_rows(
-    rows: Iterator[TableRow], record: _OfFields, wanted: frozenset[str] | None
-) -> Iterator[TextRecord]:
-    """Yield the text record that `record` builds from each wanted row, or else the reason of the row."""
+def map_rows(rows: Iterator[TableRow], record: _OfFields) -> Iterator[Draft]:
+    """Yield the text record that `record` builds from each row, or else the reason of the row."""
     for row in rows:
-        if wanted is not None and row.place not in wanted:
-            continue
         if row.reason:
-            yield TextRecord(row.place, reason=row.reason, detail=row.detail)
+            yield Draft(TextRecord(row.place, reason=row.reason, detail=row.detail))
         else:
-            yield record(row.place, row.cells).with_fields(cells=row.cells)
+            yield Draft(record(row.place, row.cells).with_fields(cells=row.cells))
 
 
 def may_have_rows(

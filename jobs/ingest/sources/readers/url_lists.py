@@ -13,12 +13,12 @@ is used as its caption.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from nextscale.infra.files.storage import FileInfo
-from nextscale.jobs.ingest.sources import Record
-from nextscale.jobs.ingest.sources.fetched import Link, iter_pictures
+from nextscale.jobs.ingest.sources import canonical
+from nextscale.jobs.ingest.sources.fetched import Link
 from nextscale.jobs.ingest.sources.listings.listing import Listing
 from nextscale.jobs.ingest.sources.readers import url_tables
 from nextscale.jobs.ingest.sources.settings import (
@@ -30,29 +30,17 @@ from nextscale.jobs.ingest.sources.settings import (
     UrlSource,
 )
 from nextscale.jobs.ingest.sources.shards import Shard
-from nextscale.jobs.ingest.sources.table_copies import find_copies
-from nextscale.jobs.ingest.sources.table_reader import split_table
-from nextscale.jobs.ingest.sources.tabular.columnar import (
-    Column,
-    Lost,
-    columnar_files,
-    count_rows,
-    is_columnar,
-    iter_rows,
-    read_schema,
-)
+from nextscale.jobs.ingest.sources.table_copies import columnar_files, find_copies
+from nextscale.jobs.ingest.sources.table_reader import iter_table, split_table
+from nextscale.jobs.ingest.sources.tabular.columnar import Column, count_rows, is_columnar, read_schema
 from nextscale.jobs.ingest.sources.tabular.columns import find_column
 from nextscale.jobs.ingest.sources.tabular.values import (
-    Row,
-    canonical,
+    caption_in,
     holds_captions,
     holds_text,
     holds_texts,
+    json_value,
     metadata_json,
-    plain,
-    text,
-    text_bytes,
-    texts,
 )
 from nextscale.jobs.ingest.sources.text_files.delimited import is_table
 
@@ -85,11 +73,6 @@ def list_shards(source: UrlSource, files: Sequence[FileInfo]) -> Listing:
     return shards
 
 
-def read(_source: UrlSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None) -> Iterator[Record]:
-    """Yield the image records of a shard whose images have been downloaded into tars."""
-    return iter_pictures(shard, max_bytes, wanted)
-
-
 def links(source: UrlSource, shard: Shard) -> Iterator[Link]:
     """Yield the links of a raw shard in row order. Each row lost to damage gives one `not_parquet` link.
 
@@ -107,13 +90,13 @@ def links(source: UrlSource, shard: Shard) -> Iterator[Link]:
     else:
         columns = _columns(source, file)
         count = shard.records
-    for place, row in iter_rows(file.uri, columns, shard.start, count):
-        if isinstance(row, Lost):
-            yield Link(place, reason="not_parquet", detail=row.problem)
+    for row in iter_table(file.uri, shard.start, count, required=columns):
+        if row.reason:
+            yield Link(row.place, reason=row.reason, detail=row.detail)
         elif isinstance(source, OmniCorpusSource):
-            yield from _page(place, row)
+            yield from _page(row.place, row.cells)
         else:
-            yield _link(source, place, row, columns)
+            yield _link(source, row.place, row.cells, columns)
 
 
 def _columns(source: UrlSource, file: FileInfo) -> list[Column]:
@@ -126,22 +109,26 @@ def _columns(source: UrlSource, file: FileInfo) -> list[Column]:
     return columns
 
 
-def _link(source: UrlSource, place: str, row: Row, columns: Sequence[Column]) -> Link:
+def _link(source: UrlSource, place: str, cells: Mapping[str, Any], columns: Sequence[Column]) -> Link:
     url_column, caption_column, *_ = (*(column.name for column in columns), "")
-    caption, problem = text(row.get(caption_column))
-    metadata = metadata_json(row, {caption_column})
+    caption, problem = caption_in(cells.get(caption_column))
+    metadata = metadata_json(cells, {caption_column})
     url_columns = ("url_highres", url_column) if isinstance(source, MegalithSource) else (url_column,)
-    urls = (text_bytes(row[column]) for column in url_columns if column in row)
-    url = next((url.decode("utf-8", "replace") for url in urls if url), None)
-    if url is None:
-        return Link(place, None, caption, problem, None, metadata, "no_url", "the row has no URL")
-    return Link(place, url, caption, problem, None, metadata)
+    if url := next(filter(None, (_as_text(cells.get(column)) for column in url_columns)), None):
+        return Link(place, url, caption, problem, None, metadata)
+    return Link(place, None, caption, problem, None, metadata, "no_url", "the row has no URL")
 
 
-def _page(page: str, row: Row) -> Iterator[Link]:
-    said = texts(row["texts"])
-    general, about = (plain(row[name]) if name in row else None for name in ("general_metadata", "metadata"))
-    for place, url in enumerate(texts(row["images"])):
+def _as_text(cell: Any) -> str | None:
+    """Return the text in a cell, in which invalid UTF-8 is replaced."""
+    data = cell.encode("utf-8", "surrogateescape") if isinstance(cell, str) else cell
+    return data.decode("utf-8", "replace") if isinstance(data, bytes) else None
+
+
+def _page(page: str, cells: Mapping[str, Any]) -> Iterator[Link]:
+    said, urls = (list(map(_as_text, cells[name] or ())) for name in ("texts", "images"))
+    general, about = (json_value(cells.get(name)) for name in ("general_metadata", "metadata"))
+    for place, url in enumerate(urls):
         if url:
             metadata = {"url": url, "page": general, "picture": _at(about, place)}
             known = {name: value for name, value in metadata.items() if value is not None}

@@ -16,7 +16,7 @@ from typing import Any
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.files.storage import FileInfo
-from nextscale.jobs.ingest.sources import is_text, json_caption
+from nextscale.jobs.ingest.sources import canonical, is_text, json_caption
 from nextscale.jobs.ingest.sources.fetched import Link
 from nextscale.jobs.ingest.sources.listings.listing import Listing
 from nextscale.jobs.ingest.sources.settings import UrlListSource
@@ -38,10 +38,7 @@ from nextscale.jobs.ingest.sources.tabular.url_columns import (
     guess_caption_column,
     guess_url_column,
 )
-from nextscale.jobs.ingest.sources.tabular.values import (
-    canonical,
-    json_value,
-)
+from nextscale.jobs.ingest.sources.tabular.values import json_value
 from nextscale.jobs.ingest.sources.text_files.delimited import is_table, open_table
 
 _PLAIN_LIST = re.compile(r".*\.(txt|list|lst|urls)(\.(gz|zst|zstd|bz2|xz))?", re.IGNORECASE | re.DOTALL)

@@ -9,11 +9,10 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from typing import Any
 
 from nextscale.infra.files.storage import FileInfo
-from nextscale.jobs.ingest.sources import Record, Span, SpannedVideo, VideoRecord
-from nextscale.jobs.ingest.sources.layouts.zips import name_in_archive, with_content
+from nextscale.jobs.ingest.sources import Span, SpannedVideo, VideoRecord
+from nextscale.jobs.ingest.sources.drafts import Draft
 from nextscale.jobs.ingest.sources.listings.entries import facts_of
 from nextscale.jobs.ingest.sources.names import VIDEOS
 from nextscale.jobs.ingest.sources.readers import folder, webdataset
@@ -40,42 +39,21 @@ def list_shards(source: AnyFiles, files: Sequence[FileInfo]) -> list[Shard]:
     return listing
 
 
-def read(
-    source: AnyFiles, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
-) -> Iterator[VideoRecord]:
-    """Yield the video records of a shard, restricted to `wanted` if that is given."""
+def read_drafts(source: AnyFiles, shard: Shard, max_bytes: int) -> Iterator[Draft]:
+    """Yield the drafts of a shard's videos."""
     if isinstance(source, VideoWebDatasetSource):
-        for record in webdataset.read(source, shard, max_bytes, wanted):
-            yield _of_video(record, record.image)
-    else:
-        zipped = {file.uri: file for file in shard.files if name_in_archive(file)}
-        spans = {file.uri: facts_of(file).get("spans", []) for file in shard.files}
-        for record in folder.describe(shard, max_bytes, wanted, VIDEOS, source.caption_key):
-            if record.source in zipped:
-                record = with_content(record, zipped[record.source])
-            video = _of_video(record, record.image if record.source in zipped else record.source)
-            yield (
-                _with_spans(video, spans[video.source]) if spans[video.source] and not video.reason else video
-            )
+        return map(_as_video, webdataset.read_drafts(source, shard, max_bytes))
+    return map(_as_video, folder.read_drafts(source, shard, max_bytes))
 
 
-def _with_spans(video: VideoRecord, spans: Sequence[dict[str, Any]]) -> SpannedVideo:
-    """Attach the spans that a list gives for a video. The video is shown with the caption of the first."""
-    own = tuple(Span(**span) for span in spans)
-    return SpannedVideo(**{**vars(video), "caption": own[0].caption}, spans=own)
-
-
-def _of_video(record: Record, video: bytes | str | None) -> VideoRecord:
-    reason, detail = record.reason, record.detail if record.reason else None
-    if reason == "no_image":
-        reason, detail = "no_file", (detail or "").replace("no image", "no video")
-    return VideoRecord(
-        record.source,
-        None if reason else video,
-        caption=record.caption,
-        caption_problem=record.caption_problem,
-        group=record.group,
-        reason=reason,
-        detail=detail,
-        metadata=record.metadata,
-    )
+def _as_video(draft: Draft) -> Draft:
+    """Convert the draft of an image to that of a video, with the spans that a list gives for the video."""
+    fields = {name: value for name, value in vars(draft.record).items() if name != "image"}
+    fields["detail"] = fields["detail"] if fields["reason"] else None
+    if fields["reason"] == "no_image":
+        fields |= {"reason": "no_file", "detail": fields["detail"].replace("no image", "no video")}
+    files = (one for one in draft.media if isinstance(one, FileInfo))
+    if spans := tuple(Span(**one) for file in files for one in facts_of(file).get("spans", ())):
+        fields |= {"caption": spans[0].caption, "spans": spans}
+    record, finish = (SpannedVideo if spans else VideoRecord)(**fields), draft.finish
+    return replace(draft, record=record, finish=(lambda: _as_video(finish())) if finish else None)

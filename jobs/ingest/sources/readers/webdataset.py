@@ -31,8 +31,9 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.files.checked_tars import find_end
 from nextscale.infra.files.storage import FileInfo
-from nextscale.jobs.ingest.sources import MAX_CAPTION_BYTES, Record, json_caption
+from nextscale.jobs.ingest.sources import MAX_CAPTION_BYTES, Record, canonical, json_caption
 from nextscale.jobs.ingest.sources.classes import name_class
+from nextscale.jobs.ingest.sources.drafts import Draft, TarMember
 from nextscale.jobs.ingest.sources.files import codec_of
 from nextscale.jobs.ingest.sources.layouts.caption_files import (
     decode_caption,
@@ -40,7 +41,6 @@ from nextscale.jobs.ingest.sources.layouts.caption_files import (
     join_captions,
     named_after,
 )
-from nextscale.jobs.ingest.sources.layouts.member_offsets import Offsets, publish_offsets
 from nextscale.jobs.ingest.sources.layouts.sidecars import parse_sidecar
 from nextscale.jobs.ingest.sources.layouts.tar_links import MAX_HELD_BYTES, Links
 from nextscale.jobs.ingest.sources.layouts.tars import is_tar, iter_headers, open_tar
@@ -54,7 +54,6 @@ from nextscale.jobs.ingest.sources.settings import (
     WebDatasetSource,
 )
 from nextscale.jobs.ingest.sources.shards import Shard, in_parts
-from nextscale.jobs.ingest.sources.tabular.values import canonical
 
 WANTED = ".tar files"
 
@@ -91,6 +90,8 @@ class _Member:
     data: bytes | None = None
     reason: str | None = None
     detail: str | None = None
+    position: TarMember | None = None
+    """The member's byte range, if the tar is not compressed."""
 
 
 def list_shards(source: WebDatasetSource, files: Sequence[FileInfo]) -> list[Shard]:
@@ -122,20 +123,13 @@ def _locate_class_names(source: WebDatasetSource) -> str:
 
 def _read_class_names(source: WebDatasetSource) -> list[str]:
     text, _ = decode_caption(storage.read_range(_locate_class_names(source), 0, MAX_CAPTION_BYTES + 1))
-    return [line.strip() for line in (text or "").splitlines()]
+    return [name for line in (text or "").splitlines() if (name := line.strip())]
 
 
-def read(
-    source: WebDatasetSource, shard: Shard, max_bytes: int, wanted: frozenset[str] | None
-) -> Iterator[Record]:
-    """Yield the records of a shard's tar in order. If `wanted` is given, only those images are read.
-
-    At the end of the tar, the offsets of its images are stored for later stages; see `member_offsets`.
-    """
-    uri = shard.files[0].uri
-    kind = _kind(source)
-    offsets: Offsets = {}
-    members = _members(uri, kind, max_bytes, wanted, offsets if kind == PICTURES else None)
+def read_drafts(source: WebDatasetSource, shard: Shard, max_bytes: int) -> Iterator[Draft]:
+    """Yield the drafts of a shard's tar in order."""
+    uri, kind = shard.files[0].uri, _kind(source)
+    members = _members(uri, kind, max_bytes)
     find_strays = cache(partial(_find_strays, uri, kind))
     neighbours = cache(partial(_join_captions, uri, kind))
     classes = _read_class_names(source) if "class_names" in facts_of(shard.files[0]) else []
@@ -150,12 +144,12 @@ def read(
                 names = strays if is_whole else dict.fromkeys([key, *(one.name for one in images)])
                 part = [one for name in names for one in strays.get(name, ())] + part
             label = next((one.data.strip() for one in part if one.ending == _LABEL and one.data), b"")
+            number = int(label) if label.isdigit() and len(label) < 10 else None
+            media = {one.place: one.position or one.data or b"" for one in part}
             for record in _records(part, repeated, source, neighbours):
-                if wanted is None or record.source in wanted:
-                    number = int(label) if label.isdigit() and len(label) < 10 else None
-                    yield replace(record, metadata=name_class(record.metadata, number, classes))
+                record = record.with_fields(metadata=name_class(record.metadata, number, classes))
+                yield Draft(record, () if record.reason else (media[record.source],))
             seen.add(key)
-    publish_offsets(shard, offsets)
 
 
 def _iter_parts(group: Iterable[_Member]) -> Iterator[tuple[list[_Member], bool]]:
@@ -175,7 +169,7 @@ def _find_strays(uri: str, kind: frozenset[str]) -> dict[str, dict[str, list[_Me
     pictured: set[str] = set()
     captions: dict[str, dict[str, list[_Member]]] = {}
     held = 0
-    for key, group in groupby(_members(uri, kind, 0, frozenset()), key=lambda member: member.key):
+    for key, group in groupby(_members(uri, kind, 0), key=lambda member: member.key):
         for part, is_whole in _iter_parts(group):
             if images := {member.name for member in of_kind(kind, part, _ending)}:
                 pictured.add(key)
@@ -192,7 +186,7 @@ def _find_strays(uri: str, kind: frozenset[str]) -> dict[str, dict[str, list[_Me
 
 
 def _join_captions(uri: str, kind: frozenset[str]) -> bytes:
-    return join_captions(one.data for one in _members(uri, kind, 0, frozenset()) if one.data)
+    return join_captions(one.data for one in _members(uri, kind, 0) if one.data)
 
 
 def _is_unpaired(members: list[_Member], kind: frozenset[str]) -> bool:
@@ -257,7 +251,7 @@ def _pictures(
             member = replace(member, reason=own.reason, detail=own.detail)
         yield Record(
             member.place,
-            member.data,
+            None,
             *_caption(own, source.caption_key, neighbours),
             reason=member.reason,
             detail=member.detail or (mark if is_shared else None),
@@ -324,17 +318,10 @@ def _metadata(picture: _Member, group: list[_Member], caption_key: str) -> str |
     return canonical({name: value for name, value in values.items() if name != caption_key})
 
 
-def _members(
-    uri: str,
-    kind: frozenset[str],
-    max_bytes: int,
-    wanted: Iterable[str] | None,
-    offsets: Offsets | None = None,
-) -> Iterator[_Member]:
+def _members(uri: str, kind: frozenset[str], max_bytes: int) -> Iterator[_Member]:
     """Yield the members of a tar in order. If the tar is damaged, a final member describes the damage.
 
-    When videos are read, images are skipped, because they may be all the frames of a video. If the tar is
-    not compressed, the positions of its images are added to `offsets`.
+    When videos are read, images are skipped, because they may be all the frames of a video.
     """
     besides = PICTURES - kind
     names: Counter[str] = Counter()
@@ -344,16 +331,18 @@ def _members(
     links = Links(uri, max(max_bytes, MAX_CAPTION_BYTES + 1))
     try:
         with storage.open_input(uri) as stream, ExitStack() as stack:
-            offsets = None if codec_of(stream) else offsets
+            is_plain = codec_of(stream) is None
             tar = stack.enter_context(open_tar(stream, "r|"))
             for header in iter_headers(tar):
                 offset = header.offset
                 current = _describe(uri, header, names)
                 if current is not None and current.ending not in besides:
                     place = current.place
-                    if offsets is not None and header.isreg() and current.ending not in _CAPTIONS:
-                        offsets[place[len(uri) :]] = header.offset_data, header.offset_data + header.size
-                    yield _load(current, tar, header, links, max_bytes, wanted)
+                    member = _load(current, tar, header, links, max_bytes)
+                    if is_plain and header.isreg() and not header.issparse():
+                        position = TarMember(uri, header.size, "", header.offset_data, member.data)
+                        member = replace(member, position=position)
+                    yield member
                 current = None
                 offset = find_end(header)
     except tarfile.TarError as error:
@@ -379,19 +368,14 @@ def _describe(uri: str, header: tarfile.TarInfo, names: Counter[str]) -> _Member
 
 
 def _load(
-    member: _Member,
-    tar: tarfile.TarFile,
-    header: tarfile.TarInfo,
-    links: Links,
-    max_bytes: int,
-    wanted: Iterable[str] | None,
+    member: _Member, tar: tarfile.TarFile, header: tarfile.TarInfo, links: Links, max_bytes: int
 ) -> _Member:
     """Return a member with its content loaded, unless it is too large, not a file, or not needed."""
     is_caption = member.ending in (*_CAPTIONS, _LABEL)
     file = links.target(header) if header.islnk() or header.issym() else header
     if file is None or not file.isreg():
         return replace(member, reason="not_an_image", detail="a broken link within the tar, or a device file")
-    if not is_caption and (member.ending in DATA or (wanted is not None and member.place not in wanted)):
+    if not is_caption and member.ending in DATA:
         return member
     if not is_caption and file.size > max_bytes:
         return replace(member, reason="too_many_bytes", detail=f"{file.size} bytes, the limit is {max_bytes}")

@@ -7,6 +7,6 @@ Files are chosen when the source is listed. Read `listed.py` first, which applie
 the card, from lists of files or from a column. `split_uses.py` decides the *use* of each split: trained on,
 held out or left out. The use is stored in the listing, with each file.
 
-Rows are chosen when they are read. `rows.py` gives each record its split, and applies the conditions of
+Rows are chosen when they are imported. `rows.py` gives each record its split, and applies the conditions of
 `where` (`conditions.py`).
 """

@@ -7,7 +7,7 @@ from collections.abc import Mapping
 from typing import Any, TypeVar, cast
 
 from nextscale.infra.outputs.splits import OTHER, REASONS, TEST
-from nextscale.jobs.ingest.sources import AnyRecord
+from nextscale.jobs.ingest.sources import AnyRecord, empty_content
 from nextscale.jobs.ingest.sources.fetched import Link
 from nextscale.jobs.ingest.sources.listings.entries import Facts, SplitRule, facts_of
 from nextscale.jobs.ingest.sources.mapped.cells import as_media, as_split, cell
@@ -16,7 +16,8 @@ from nextscale.jobs.ingest.sources.selection.patterns import as_path
 from nextscale.jobs.ingest.sources.selection.split_names import find_keyword
 from nextscale.jobs.ingest.sources.settings import Listed
 from nextscale.jobs.ingest.sources.shards import Shard
-from nextscale.jobs.ingest.sources.tabular.columnar import columnar_files, read_schema
+from nextscale.jobs.ingest.sources.table_copies import columnar_files
+from nextscale.jobs.ingest.sources.tabular.columnar import read_schema
 
 R = TypeVar("R", bound=AnyRecord | Link)
 
@@ -51,7 +52,7 @@ class RowSelector:
         if split := (_apply_rule(rule, record.source, cells) if rule else facts.get("split")):
             changes["split"] = split
         if not record.reason and (failure := find_failure(where, cells)):
-            changes |= {"reason": FAILS_CONDITION, "detail": failure} | _empty_content(record)
+            changes |= {"reason": FAILS_CONDITION, "detail": failure} | empty_content(record)
         return cast(R, record.with_fields(**changes)) if changes else record
 
 
@@ -71,12 +72,7 @@ def reject_left_out[R: AnyRecord | Link](record: R) -> R:
         return record
     is_compared = record.split == TEST and not getattr(record, "url", None)
     changes = {"reason": REASONS[record.split], "detail": _UNUSED_SPLIT}
-    return cast(R, record.with_fields(**changes, **({} if is_compared else _empty_content(record))))
-
-
-def has_content(record: AnyRecord) -> bool:
-    """Return whether a record holds any image, video or text."""
-    return any(getattr(record, name) for name in _empty_content(record))
+    return cast(R, record.with_fields(**changes, **({} if is_compared else empty_content(record))))
 
 
 def cells_of(record: AnyRecord | Link) -> Mapping[str, Any]:
@@ -100,11 +96,3 @@ def _apply_rule(rule: SplitRule, location: str, cells: Mapping[str, Any]) -> str
         for name in as_path(path).replace("\\", "/").split("/")
     )
     return next((rule["folders"][name] for name in folders if name in rule["folders"]), rule["others"])
-
-
-def _empty_content(record: AnyRecord | Link) -> dict[str, Any]:
-    """Return the changes that remove a record's images, video and text, as for any record with a reason."""
-    fields = dict.fromkeys(("image", "output", "video", "url", "text")) | dict.fromkeys(
-        ("inputs", "images", "turns", "spans", "slots"), ()
-    )
-    return {name: empty for name, empty in fields.items() if hasattr(record, name)}

@@ -10,7 +10,7 @@ import pyarrow.parquet as pq
 from nextscale.infra.files import storage
 from nextscale.jobs.ingest.sources.tabular.arrow_files import is_arrow, open_arrow
 from nextscale.jobs.ingest.sources.tabular.list_columns import Rows
-from nextscale.jobs.ingest.sources.tabular.values import holds_pictures, is_list, plain
+from nextscale.jobs.ingest.sources.tabular.values import holds_pictures, is_list, json_value, to_rows
 
 _MAX_COLUMN_BYTES = 1 << 20
 """The largest stored size of a binary column in the first row group for which its values are read."""
@@ -46,12 +46,10 @@ def sample_parquet(uri: str, count: int) -> Rows:
 
 
 def _shorten_rows(batch: pa.RecordBatch) -> list[dict[str, Any]]:
+    binary = {one.name for one in batch.schema if _is_binary(one.type)}
     return [
-        {
-            one.name: _cut(scalar.as_py()) if _is_binary(one.type) else plain(scalar)
-            for one, scalar in zip(batch.schema, row, strict=True)
-        }
-        for row in zip(*batch.columns, strict=True)
+        {name: (_cut if name in binary else json_value)(one) for name, one in row.items()}
+        for row in to_rows(batch)
     ]
 
 

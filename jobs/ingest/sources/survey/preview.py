@@ -30,15 +30,15 @@ from nextscale.jobs.ingest.sources import (
 )
 from nextscale.jobs.ingest.sources.fetched import Link, PageLinks
 from nextscale.jobs.ingest.sources.listings.entries import facts_of
-from nextscale.jobs.ingest.sources.mapped.turns import validate_turns
 from nextscale.jobs.ingest.sources.names import CAPTIONS, split
-from nextscale.jobs.ingest.sources.places import Root
-from nextscale.jobs.ingest.sources.read import read_located, read_located_links
-from nextscale.jobs.ingest.sources.settings import ImageTableSource, OneSource, UrlSource, fetch_of
+from nextscale.jobs.ingest.sources.read import read_links, read_records
+from nextscale.jobs.ingest.sources.settings import ImageTableSource, Source, UrlSource, fetch_of
 from nextscale.jobs.ingest.sources.shards import Shard
 from nextscale.jobs.ingest.sources.survey.file_types import format_count
 from nextscale.jobs.ingest.sources.survey.setting import Setting
-from nextscale.jobs.ingest.sources.tabular.columnar import columnar_files, count_rows
+from nextscale.jobs.ingest.sources.table_copies import columnar_files
+from nextscale.jobs.ingest.sources.tabular.columnar import count_rows
+from nextscale.jobs.ingest.sources.turns import validate_turns
 
 EXAMPLES = 5
 
@@ -132,21 +132,18 @@ def _count(setting: Setting, shards: Sequence[Shard]) -> int | None:
 
 
 def _sample(setting: Setting, shard: Shard, most: int) -> list[_SampledRecord]:
-    source, is_text = cast(OneSource, setting.source), RECORD_TYPES[setting.family] is TextRecord
+    source, is_text = cast(Source, setting.source), RECORD_TYPES[setting.family] is TextRecord
     records: Iterator[AnyRecord | Link] = (
         # A record with several URLs is shown with its first.
-        (next(own) for _, own in groupby(read_located_links(source, shard), attrgetter("source")))
+        (next(own) for _, own in groupby(read_links(source, shard), attrgetter("source")))
         if fetch_of(source)
-        else read_located(source, shard, _MAX_TEXT_BYTES if is_text else _MAX_BYTES, None)
+        else read_records(source, shard, _MAX_TEXT_BYTES if is_text else _MAX_BYTES)
     )
     # Only the records that may become examples are decoded.
-    return [
-        _inspect_record(record, setting.root, number < EXAMPLES)
-        for number, record in enumerate(islice(records, most))
-    ]
+    return [_inspect_record(record, number < EXAMPLES) for number, record in enumerate(islice(records, most))]
 
 
-def _inspect_record(record: AnyRecord | Link, root: Root, decode: bool) -> _SampledRecord:
+def _inspect_record(record: AnyRecord | Link, decode: bool) -> _SampledRecord:
     images, text = _images(record), record.caption if isinstance(record, Link) else describe_text(record)
     about = record.url if isinstance(record, Link | VideoRecord) else None
     if isinstance(record, SpannedVideo):
@@ -172,10 +169,8 @@ def _inspect_record(record: AnyRecord | Link, root: Root, decode: bool) -> _Samp
     if text is not None:
         text = " ".join(text.split())
         text = text if len(text) <= _TEXT_LENGTH else f"{text[:_TEXT_LENGTH]}..."
-    problem = f"{reason}: {root.names_in(detail)}" if reason and detail else reason
-    return _SampledRecord(
-        Example(root.name(record.source), about, text, problem), reason, images if decode else ()
-    )
+    problem = f"{reason}: {detail}" if reason and detail else reason
+    return _SampledRecord(Example(record.source, about, text, problem), reason, images if decode else ())
 
 
 def _is_illustration(image: bytes) -> bool:

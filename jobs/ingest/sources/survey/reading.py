@@ -27,8 +27,8 @@ from nextscale.infra.families import DEFAULT_WEIGHTS, SOURCE_SPECS
 from nextscale.infra.system.terminal_text import printable
 from nextscale.jobs.common.media.images import DecodeError, shorter_side
 from nextscale.jobs.ingest.sources import Record
-from nextscale.jobs.ingest.sources.read import read_located
-from nextscale.jobs.ingest.sources.settings import OneSource
+from nextscale.jobs.ingest.sources.read import read_records
+from nextscale.jobs.ingest.sources.settings import Source
 from nextscale.jobs.ingest.sources.survey.collection import (
     Collection,
     find_collection,
@@ -241,7 +241,7 @@ def _measure_sides(member: Member) -> list[int]:
     """Return the shorter side of each decodable image in a sample that is spread over a dataset."""
     setting, shards, sides = member.setting, member.listed.shards, []
     for shard in shards[:: math.ceil(len(shards) / _MEASURED_SHARDS)]:
-        records = read_located(cast(OneSource, setting.source), shard, _MAX_BYTES, None)
+        records = read_records(cast(Source, setting.source), shard, _MAX_BYTES)
         for record in islice(records, _MEASURED_RECORDS):
             with suppress(DecodeError):
                 sides += [shorter_side(record.image)] if isinstance(record, Record) and record.image else []

@@ -18,7 +18,6 @@ from nextscale.jobs.ingest.sources.mapped.cells import (
     is_url,
     parse_nested,
 )
-from nextscale.jobs.ingest.sources.mapped.turns import is_exchange, is_message, parse_dialogue
 from nextscale.jobs.ingest.sources.names import PICTURES, VIDEOS
 from nextscale.jobs.ingest.sources.settings import Names, as_names
 from nextscale.jobs.ingest.sources.survey.presets import Reading
@@ -34,6 +33,7 @@ from nextscale.jobs.ingest.sources.tabular.list_columns import (
     span_columns,
     texts_in,
 )
+from nextscale.jobs.ingest.sources.turns import is_exchange, is_message, parse_dialogue
 
 BEFORE = re.compile(r"before|source|src|input|orig|control|condition|ref", re.IGNORECASE)
 """The pattern of a column or folder name that suggests the input images of edits."""

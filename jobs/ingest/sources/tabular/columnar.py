@@ -5,10 +5,10 @@ Rows that damage has made unreadable are accounted for one by one.
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Iterator, Sequence
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
 from functools import lru_cache
-from itertools import chain, repeat
+from itertools import repeat
 from typing import IO, Any
 
 import pyarrow as pa
@@ -18,10 +18,9 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.files.storage import FileInfo
 from nextscale.jobs.ingest.sources.files import UNREADABLE, why_damaged
-from nextscale.jobs.ingest.sources.table_copies import find_copies
 from nextscale.jobs.ingest.sources.tabular.arrow_files import is_arrow, open_arrow
 from nextscale.jobs.ingest.sources.tabular.columns import format_columns
-from nextscale.jobs.ingest.sources.tabular.values import Row, holds_pictures, is_list
+from nextscale.jobs.ingest.sources.tabular.values import holds_pictures, is_list
 from nextscale.jobs.ingest.sources.text_files.lines import Opener
 
 _BUFFER_BYTES = 1 << 20
@@ -52,13 +51,6 @@ class Lost:
 def is_columnar(uri: str) -> bool:
     """Return whether a file name has the extension of a Parquet or Arrow file."""
     return uri.lower().endswith((".parquet", ".parq", ".pq")) or is_arrow(uri)
-
-
-def columnar_files(files: Sequence[FileInfo]) -> list[FileInfo]:
-    """Return the Parquet and Arrow files among `files`, without those that `find_copies` reports."""
-    found = [file for file in files if is_columnar(file.uri)]
-    copies = find_copies(found)
-    return [file for file in found if file.uri not in copies]
 
 
 def count_rows(file: FileInfo) -> int:
@@ -155,24 +147,6 @@ def iter_batches(
             problem = why_damaged(error, f"from row {start + done} on" if done else "as a table")
     lost = int(problem != _FEWER) if count is None else count - done
     yield from repeat(Lost(problem), lost)
-
-
-def iter_rows(
-    uri: str, columns: Sequence[Column], start: int = 0, count: int | None = None, *, others: bool = True
-) -> Iterator[tuple[str, Row | Lost]]:
-    """Yield `(location, row)` with Arrow scalars as cells, for readers that depend on the columns' types.
-
-    See `iter_batches` for the arguments and the errors.
-    """
-    rows = chain.from_iterable(map(_split_batch, iter_batches(uri, columns, start, count, others=others)))
-    return ((f"{uri}#{number:09d}", row) for number, row in enumerate(rows, start))
-
-
-def _split_batch(batch: pa.RecordBatch | Lost) -> list[Row | Lost]:
-    if isinstance(batch, Lost):
-        return [batch]
-    names = batch.schema.names
-    return [dict(zip(names, scalars, strict=True)) for scalars in zip(*batch.columns, strict=True)]
 
 
 def count_values(file: FileInfo, column: str) -> list[tuple[Any, int]] | None:

@@ -1,55 +1,14 @@
-"""Convert table values to text and JSON, whatever the column type."""
+"""Test the types of Arrow columns, and convert their values to Python and to JSON, whatever the type."""
 
 from __future__ import annotations
 
-import json
 import math
 from collections.abc import Collection, Mapping
 from typing import Any
 
 import pyarrow as pa
 
-from nextscale.jobs.ingest.sources import caption_text
-
-Row = Mapping[str, Any]
-"""A table row, as Arrow scalars keyed by column name."""
-
-
-def text(value: Any) -> tuple[str | None, str | None]:
-    """Decode an Arrow scalar as a caption, and return `(text, problem)`.
-
-    Both are None if the scalar is null or not text.
-    """
-    data = text_bytes(value)
-    return (None, None) if data is None else caption_text(data)
-
-
-def text_bytes(scalar: Any) -> bytes | None:
-    """Return the raw bytes of an Arrow text scalar, or None if it is null or not text.
-
-    The bytes may be invalid UTF-8. A list, as in datasets with several captions, gives its first text.
-    """
-    scalar = _bare(scalar)
-    if scalar is None or not holds_captions(scalar.type):
-        return None
-    if is_list(scalar.type):
-        return next((data for data in map(text_bytes, scalar.values) if data is not None), None)
-    return bytes(scalar.as_buffer().to_pybytes())
-
-
-def texts(scalar: Any) -> list[str | None]:
-    """Decode an Arrow list scalar to strings, with None for nulls. Invalid UTF-8 is replaced."""
-    values = _bare(scalar)
-    data = map(text_bytes, values.values if values is not None else ())
-    return [one.decode("utf-8", "replace") if one is not None else None for one in data]
-
-
-def picture_bytes(scalar: Any) -> bytes | None:
-    """Return the image bytes in an Arrow scalar, which holds plain bytes or a Hugging Face image struct."""
-    scalar = _bare(scalar)
-    if scalar is not None and pa.types.is_struct(scalar.type):
-        scalar = _bare(scalar["bytes"])
-    return None if scalar is None else bytes(scalar.as_buffer().to_pybytes())
+from nextscale.jobs.ingest.sources import canonical, caption_text
 
 
 def holds_text(type_: pa.DataType) -> bool:
@@ -144,39 +103,18 @@ def _to_python(scalar: Any) -> Any:
         return None
 
 
-def metadata_json(row: Row, without: Collection[str]) -> str | None:
+def metadata_json(cells: Mapping[str, Any], without: Collection[str]) -> str | None:
     """Serialise a row's columns, except those in `without`, as JSON. Null and binary values are omitted."""
-    values = {name: plain(scalar) for name, scalar in row.items() if name not in without}
+    values = json_value({name: value for name, value in cells.items() if name not in without})
     return canonical({name: value for name, value in values.items() if value is not None})
 
 
-def canonical(values: Mapping[str, Any]) -> str | None:
-    """Serialise a mapping as compact JSON with sorted keys. Return None if the mapping is empty."""
-    if not values:
-        return None
-    return json.dumps(values, ensure_ascii=False, sort_keys=True, separators=(",", ":"), allow_nan=False)
-
-
-def plain(scalar: Any) -> Any:
-    """Convert an Arrow scalar to a JSON value, or to None if JSON cannot express it.
-
-    Invalid UTF-8 is replaced.
-    """
-    scalar = _bare(scalar)
-    if scalar is None:
-        return None
-    if is_text(scalar.type):
-        return scalar.as_buffer().to_pybytes().decode("utf-8", "replace")
-    # Elements are converted one by one, so that a bad value does not affect the others.
-    if is_list(scalar.type):
-        return [plain(one) for one in scalar.values]
-    try:
-        if pa.types.is_struct(scalar.type):
-            return {name: plain(one) for name, one in scalar.items()}
-        return json_value(scalar.as_py())
-    except ValueError, OverflowError, KeyError:
-        # Examples are a year beyond 9999, an unknown time zone, and two fields with the same name.
-        return None
+def caption_in(cell: Any) -> tuple[str | None, str | None]:
+    """Decode a typed cell as a caption, and return `(text, problem)`. A list gives its first text."""
+    if isinstance(cell, list):
+        cell = next((one for one in cell if one is not None), None)
+    data = cell.encode("utf-8", "surrogateescape") if isinstance(cell, str) else cell
+    return caption_text(data) if isinstance(data, bytes) else (None, None)
 
 
 def json_value(value: Any) -> Any:

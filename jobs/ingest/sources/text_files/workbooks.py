@@ -22,7 +22,7 @@ MAX_WORKBOOK_BYTES = 512 << 20
 """The maximum size of a workbook, both unpacked and as CSV. A workbook is held in memory."""
 
 CONVERSION = 2
-"""The version of the conversion. Rows are found by offset, so raise it if any workbook gives other text."""
+"""The version of the conversion. Raise it if any workbook gives other rows, which a listing counts."""
 
 _MAX_EMPTY_ROWS = 1000
 """The most consecutive empty rows that are passed on. A stray cell can lie a million rows below a table."""

@@ -12,13 +12,14 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
+from curate.large_sources import import_here, list_in_home, split
 from curate.t2i.chain import run_stages
 from PIL import Image
 from support import iter_documents
 
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.t2i.settings import T2ICuration
-from nextscale.jobs.ingest.sources import large_files
+from nextscale.jobs.ingest.sources import record_table
 from nextscale.jobs.ingest.sources import settings as kinds
 from nextscale.jobs.ingest.sources.discover import list_shards
 from nextscale.jobs.ingest.sources.listings.uncounted_records import lost_records
@@ -74,11 +75,12 @@ def test_the_pieces_have_the_records_of_the_whole_file(
 ) -> None:
     family, source = SOURCES[name][0], write_source(tmp_path / "source", name)
     shards = list_shards(family, source)
-    assert large_files.split_large_files(source, shards, MAX_BYTES) == shards, "a short file stays whole"
-    monkeypatch.setattr(large_files, "PIECE_IMAGES", 4)
-    pieces = large_files.split_large_files(source, shards, MAX_BYTES)
-    found = [list(read_records(family, source, piece, MAX_BYTES)) for piece in pieces]
-    whole = list(read_records(family, source, shards[0], MAX_BYTES))
+    import_here(monkeypatch)
+    assert split(source, list_in_home(tmp_path / "one", family, source), MAX_BYTES) == shards, "it is short"
+    monkeypatch.setattr(record_table, "PIECE_IMAGES", 4)
+    pieces = split(source, list_in_home(tmp_path / "other", family, source), MAX_BYTES)
+    found = [list(read_records(source, piece, MAX_BYTES)) for piece in pieces]
+    whole = list(read_records(source, shards[0], MAX_BYTES))
     assert len(pieces) > 3
     assert [piece.records for piece in pieces] == list(map(len, found))
     assert [record for some in found for record in some] == whole
@@ -92,15 +94,17 @@ def test_curation_gives_the_same_documents(
 ) -> None:
     source, curation = write_source(tmp_path / "source", name), T2ICuration()
     whole = run_stages(source, tmp_path / "whole", curation)["captioned"]
-    monkeypatch.setattr(large_files, "PIECE_IMAGES", 4)
-    split = run_stages(source, tmp_path / "split", curation, cache=str(tmp_path / "cache"))["captioned"]
-    before, after = read_catalogue(whole), read_catalogue(split)
+    import_here(monkeypatch)
+    monkeypatch.setattr(record_table, "PIECE_IMAGES", 4)
+    listed = {"raw/t2i": list_in_home(tmp_path / "split", "t2i", source)}
+    parts = run_stages(source, tmp_path / "split", curation, finished=listed)["captioned"]
+    before, after = read_catalogue(whole), read_catalogue(parts)
     assert len(set(after["shard"].to_pylist())) > 3
     assert {"exact_duplicate", None} < set(after["reason"].to_pylist())
     locations = ["shard", "unit", "offset"]
     assert after.drop_columns(locations).equals(before.drop_columns(locations))
-    one, other = ({d.sample_id: (d, dict(media)) for d, media in iter_documents(at)} for at in (whole, split))
+    one, other = ({d.sample_id: (d, dict(media)) for d, media in iter_documents(at)} for at in (whole, parts))
     assert one == other
     listed = list_shards("t2i", source)
-    assert not list(lost_records("t2i", source, listed, after))
-    assert list(lost_records("t2i", source, listed, after.slice(0, 0)))
+    assert not list(lost_records(source, listed, after))
+    assert list(lost_records(source, listed, after.slice(0, 0)))

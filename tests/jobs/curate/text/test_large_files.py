@@ -10,6 +10,7 @@ import json
 import lzma
 import os
 import random
+import shutil
 from collections.abc import Callable
 from compression import zstd
 from pathlib import Path
@@ -17,16 +18,20 @@ from pathlib import Path
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
+from curate.large_sources import import_here, list_in_home, make_spec, split
 from support import iter_documents
 from text_curation import Curation
 
 from nextscale.infra.files import storage
 from nextscale.jobs.curate.catalogue import read_catalogue
-from nextscale.jobs.ingest.sources import large_files
+from nextscale.jobs.ingest.sources import record_table
 from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.ingest.sources.file_keys import FileKeys
+from nextscale.jobs.ingest.sources.importing import hash_job
 from nextscale.jobs.ingest.sources.listings.uncounted_records import lost_records
-from nextscale.jobs.ingest.sources.read import read_texts
+from nextscale.jobs.ingest.sources.read import import_drafts, read_texts
 from nextscale.jobs.ingest.sources.settings import MegaMathSource, MessagesSource, Source, TextJsonlSource
+from nextscale.jobs.ingest.sources.shards import read_shards
 from nextscale.jobs.sample_data.scenes.texts import write_text
 
 MAX_BYTES = 2000
@@ -68,99 +73,93 @@ def write_csv() -> bytes:
 
 LINES = write_untidy_lines([{"text": f"{text} é"} for text in TEXTS])
 ARRAY = json.dumps([{"text": text} for text in TEXTS], indent=1).encode()
-FILES: dict[str, tuple[Callable[..., Source], bytes, bool]] = {
-    "lines.jsonl": (TextJsonlSource, LINES, True),
-    "array.json": (TextJsonlSource, ARRAY, True),
-    "maths.parquet": (MegaMathSource, write_parquet({"text": TEXTS}), True),
-    "chats.jsonl": (MessagesSource, write_untidy_lines([{"messages": chat} for chat in CHATS]), True),
-    "chats.parquet": (MessagesSource, write_parquet({"messages": CHATS}), True),
-    "chats.csv": (MessagesSource, write_csv(), True),
-    "packed.jsonl.gz": (TextJsonlSource, gzip.compress(LINES, 0), True),
-    "packed.jsonl.zst": (TextJsonlSource, zstd.compress(LINES), True),
-    "chats.csv.gz": (MessagesSource, gzip.compress(write_csv(), 0), True),
-    "wide.jsonl": (TextJsonlSource, ARRAY.decode().encode("utf-16"), True),
-    "one-group.parquet": (MegaMathSource, write_parquet({"text": TEXTS}, 1000), True),
-    "chats.arrow": (MessagesSource, write_arrow({"messages": CHATS}), True),
-    "cut.arrow": (MessagesSource, write_arrow({"messages": CHATS})[:-999], True),
-    "slow.jsonl.xz": (TextJsonlSource, lzma.compress(LINES), False),
-    "cut.jsonl.gz": (TextJsonlSource, gzip.compress(LINES, 0)[:-99], False),
-    "cut.csv.gz": (MessagesSource, gzip.compress(write_csv(), 0)[:-99], False),
-    "cut-array.json": (TextJsonlSource, ARRAY[:-99], False),
-    "cut.parquet": (MegaMathSource, write_parquet({"text": TEXTS})[:-99], False),
+FILES: dict[str, tuple[Callable[..., Source], bytes]] = {
+    "lines.jsonl": (TextJsonlSource, LINES),
+    "array.json": (TextJsonlSource, ARRAY),
+    "maths.parquet": (MegaMathSource, write_parquet({"text": TEXTS})),
+    "chats.jsonl": (MessagesSource, write_untidy_lines([{"messages": chat} for chat in CHATS])),
+    "chats.parquet": (MessagesSource, write_parquet({"messages": CHATS})),
+    "chats.csv": (MessagesSource, write_csv()),
+    "packed.jsonl.gz": (TextJsonlSource, gzip.compress(LINES, 0)),
+    "packed.jsonl.zst": (TextJsonlSource, zstd.compress(LINES)),
+    "chats.csv.gz": (MessagesSource, gzip.compress(write_csv(), 0)),
+    "wide.jsonl": (TextJsonlSource, ARRAY.decode().encode("utf-16")),
+    "one-group.parquet": (MegaMathSource, write_parquet({"text": TEXTS}, 1000)),
+    "chats.arrow": (MessagesSource, write_arrow({"messages": CHATS})),
+    "cut.arrow": (MessagesSource, write_arrow({"messages": CHATS})[:-999]),
+    "slow.jsonl.xz": (TextJsonlSource, lzma.compress(LINES)),
+    "cut.jsonl.gz": (TextJsonlSource, gzip.compress(LINES, 0)[:-99]),
+    "cut.csv.gz": (MessagesSource, gzip.compress(write_csv(), 0)[:-99]),
+    "cut-array.json": (TextJsonlSource, ARRAY[:-99]),
 }
 
 
 def write_source(folder: Path, name: str) -> Source:
-    kind, data, _ = FILES[name]
+    kind, data = FILES[name]
     (folder / "source").mkdir()
     (folder / "source" / name).write_bytes(data)
     return kind(uri=str(folder / "source"))
 
 
-@pytest.mark.parametrize("piece_bytes", [1, 1500])
+@pytest.fixture(autouse=True)
+def small_pieces(monkeypatch: pytest.MonkeyPatch) -> None:
+    import_here(monkeypatch)
+    monkeypatch.setattr(record_table, "PIECE_BYTES", 700)
+
+
 @pytest.mark.parametrize("name", FILES)
-def test_the_pieces_have_the_records_of_the_whole_file(
-    name: str, piece_bytes: int, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_pieces_have_the_records_of_the_whole_file(name: str, tmp_path: Path) -> None:
     source = write_source(tmp_path, name)
-    (shard,) = list_shards("text", source)
-    assert large_files.split_large_files(source, [shard], MAX_BYTES) == [shard], "a small file stays whole"
-    monkeypatch.setattr(large_files, "PIECE_BYTES", piece_bytes)
-    pieces = large_files.split_large_files(source, [shard], MAX_BYTES)
+    whole = list(read_texts(source, *list_shards("text", source), MAX_BYTES))
+    pieces = split(source, list_in_home(tmp_path / "home", "text", source), MAX_BYTES)
     found = [list(read_texts(source, piece, MAX_BYTES)) for piece in pieces]
-    assert [record for some in found for record in some] == list(read_texts(source, shard, MAX_BYTES))
-    if FILES[name][2]:
-        assert len(pieces) > 3
-        assert [piece.records for piece in pieces] == list(map(len, found))
-    else:
-        assert pieces == [shard]
+    assert [record for some in found for record in some] == whole
+    assert len(pieces) > 4
+    assert [piece.records for piece in pieces] == list(map(len, found))
+    shutil.rmtree(tmp_path / "home/cache")
+    assert [list(read_texts(source, piece, MAX_BYTES)) for piece in pieces[-3:]] == found[-3:]
 
 
-@pytest.mark.parametrize("name", ["packed.jsonl.gz", "one-group.parquet", "chats.arrow"])
-def test_the_more_files_a_drop_has_the_less_often_is_one_decoded(
-    name: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(large_files, "PIECE_BYTES", 1)
-    (shard,) = list_shards("text", source := write_source(tmp_path, name))
-    counts = [len(large_files.split_large_files(source, [shard] * n, MAX_BYTES)) // n for n in (1, 2, 4, 5)]
-    assert counts == [8, 4, 2, 1]
-
-
-@pytest.mark.parametrize("name", ["lines.jsonl", "packed.jsonl.gz", "one-group.parquet"])
+@pytest.mark.parametrize("name", ["packed.jsonl.gz", "one-group.parquet"])
 def test_the_pieces_of_an_unchanged_file_are_found_without_opening_it(name, tmp_path, monkeypatch):
-    monkeypatch.setattr(large_files, "PIECE_BYTES", 1500)
-    (shard,) = list_shards("text", source := write_source(tmp_path, name))
+    listing = list_in_home(tmp_path / "home", "text", source := write_source(tmp_path, name))
     opened, open_input = [], storage.open_input
     monkeypatch.setattr(storage, "open_input", lambda uri: opened.append(uri) or open_input(uri))
 
-    def split():
+    def split_again():
         opened.clear()
-        return large_files.split_large_files(source, [shard], MAX_BYTES, str(tmp_path / "cache")), bool(
-            opened
-        )
+        return split(source, listing, MAX_BYTES), any(uri.startswith(source.uri) for uri in opened)
 
-    pieces = large_files.split_large_files(source, [shard], MAX_BYTES)
-    assert len(pieces) > 3
-    assert [split(), split()] == [(pieces, True), (pieces, False)]
-    (cached,) = (tmp_path / "cache/pieces-1").iterdir()
-    whole = cached.read_bytes()
-    for damaged in (whole[:-9], b"{}", whole.replace(b"[[", b"[[1", 1)):  # The last two are valid JSON.
-        cached.write_bytes(damaged)
-        assert split() == (pieces, True)
+    pieces, _ = split_again()
+    assert len(pieces) > 4
+    assert split_again() == (pieces, False)
+    (index,) = (tmp_path / "home").glob("cache/records-1/*/index.json")
+    whole = index.read_bytes()
+    for damaged in (whole[:-9], b"{}", whole.replace(b'"rows":', b'"rows":1', 1)):
+        index.write_bytes(damaged)
+        assert split_again() == (pieces, True)
     # The same size and modification time must not hide new content.
     before = (file := tmp_path / "source" / name).stat()
     file.write_bytes(file.read_bytes())
     os.utime(file, ns=(before.st_atime_ns, before.st_mtime_ns))
-    assert split() == (pieces, True)
+    assert split_again() == (pieces, True)
 
 
-def test_a_file_that_changed_after_its_listing_stays_whole(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    monkeypatch.setattr(large_files, "PIECE_BYTES", 3000)
-    (shard,) = list_shards("text", source := write_source(tmp_path, "lines.jsonl"))
+def test_a_small_file_stays_whole_when_its_job_resumes(tmp_path: Path) -> None:
+    (tmp_path / "source").mkdir()
+    (tmp_path / "source/a.jsonl.gz").write_bytes(gzip.compress(b'{"text": "a kite"}\n' * 999))
+    listing = list_in_home(tmp_path / "home", "text", source := TextJsonlSource(uri=str(tmp_path / "source")))
+    (shard,) = split(source, listing, MAX_BYTES)
+    key = FileKeys(source, shard, hash_job(make_spec(source, listing))).hash_shard()
+    assert len(list(import_drafts(source, shard, MAX_BYTES, key))) == 999
+    assert len(list(tmp_path.glob("home/cache/records-1/*/*.parquet"))) > 4
+    assert split(source, listing, MAX_BYTES) == [shard]
+
+
+def test_a_file_that_changed_after_its_listing_stays_whole(tmp_path: Path) -> None:
+    listing = list_in_home(tmp_path / "home", "text", source := write_source(tmp_path, "lines.jsonl"))
     (tmp_path / "source/lines.jsonl").write_bytes(LINES[:-5])
-    assert large_files.split_large_files(source, [shard], MAX_BYTES) == [shard]
+    assert split(source, listing, MAX_BYTES) == read_shards(listing)
 
 
 @pytest.mark.usefixtures("ray_session")
@@ -169,23 +168,24 @@ def test_curation_keeps_the_same_texts_and_resumes_with_the_same_bytes(
 ) -> None:
     source = write_source(tmp_path, "lines.jsonl")
     whole = str(Curation(tmp_path / "whole", source).run())
-    monkeypatch.setattr(large_files, "PIECE_BYTES", 10_000)
+    monkeypatch.setattr(record_table, "PIECE_BYTES", 6000)
     curation = Curation(tmp_path / "split", source)
-    split = str(curation.run())
-    before, after = read_catalogue(whole), read_catalogue(split)
+    curation.raw["text-0000"] = list_in_home(tmp_path / "split", "text", source)
+    parts = str(curation.run())
+    before, after = read_catalogue(whole), read_catalogue(parts)
     assert len(set(after["shard"].to_pylist())) > 4
     assert {"exact_duplicate", "not_json"} <= set(after["reason"].to_pylist())
     assert after.drop_columns("shard").equals(before.drop_columns("shard"))
-    one, other = ({d.sample_id: d for d, _ in iter_documents(folder)} for folder in (whole, split))
+    one, other = ({d.sample_id: d for d, _ in iter_documents(folder)} for folder in (whole, parts))
     assert one == other
     listed = list_shards("text", source)
-    assert not list(lost_records("text", source, listed, after))
-    assert list(lost_records("text", source, listed, after.slice(0, 0)))
+    assert not list(lost_records(source, listed, after))
+    assert list(lost_records(source, listed, after.slice(0, 0)))
 
     # This leaves what a kill leaves: some receipts, and no manifest.
     scored = tmp_path / "split/scored-text-0000"
     finished = {path: path.read_bytes() for path in scored.rglob("*.parquet")}
-    for path in [scored / "manifest.parquet", *scored.glob("*/*-p000001.*"), *scored.glob("*/*-p000003.*")]:
+    for path in [scored / "manifest.parquet", *scored.glob("*/*-r000001.*"), *scored.glob("*/*-r000003.*")]:
         path.unlink()
     curation.run(workers=1)
     assert {path: path.read_bytes() for path in scored.rglob("*.parquet")} == finished

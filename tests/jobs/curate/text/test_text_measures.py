@@ -161,8 +161,9 @@ def test_an_old_output_that_is_repeated_takes_no_rows_of_the_old_code(
     with monkeypatch.context() as old_code:
         old_code.setattr(score, "measure_texts", lambda _: [{"signature": b"old"}])
         read_signature("first", version="6")
-    assert read_signature("cached", version="6") == b"old"
-    assert read_signature("repeated", version="6", earlier_versions=("6",)) != b"old"
+    earlier = (str(tmp_path / "first"),)
+    assert read_signature("cached", version="6", earlier=earlier) == b"old"
+    assert read_signature("repeated", version="6", earlier=earlier, earlier_versions=("6",)) != b"old"
 
 
 @pytest.mark.integration

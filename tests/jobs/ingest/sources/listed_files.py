@@ -2,9 +2,12 @@
 
 import json
 
+from nextscale.infra.files import storage
 from nextscale.infra.files.storage import list_files
+from nextscale.jobs.ingest.sources import EditRecord
 from nextscale.jobs.ingest.sources.discover import list_shards
-from nextscale.jobs.ingest.sources.read import reader_of
+from nextscale.jobs.ingest.sources.places import Root
+from nextscale.jobs.ingest.sources.read import read_records, reader_of
 
 
 def put(folder, files):
@@ -39,3 +42,13 @@ def listing_of(source):
 
 def ignored(source):
     return {uri.removeprefix(f"{source.uri}/"): why for uri, why in listing_of(source).ignored.items()}
+
+
+def read(source, shard, max_bytes, wanted):
+    """Read a shard as its reader has listed it, with locations in place of the names of its records."""
+    root = Root(storage.absolute(source.uri).rstrip("/"))
+    for record in read_records(source, shard, max_bytes, wanted and frozenset(map(root.name, wanted))):
+        group = getattr(record, "group", None)
+        is_folder = group and not isinstance(record, EditRecord)
+        places = {"group": root.folder if group == "." else root.place(group)} if is_folder else {}
+        yield record.with_fields(source=root.place(record.source), **places)

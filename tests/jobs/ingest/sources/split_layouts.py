@@ -115,9 +115,7 @@ def parse_source(family, folder, **settings):
 
 def read_all(family, folder, **settings):
     source = parse_source(family, folder, **settings)
-    return [
-        one for shard in list_shards(family, source) for one in read_records(family, source, shard, 1 << 20)
-    ]
+    return [one for shard in list_shards(family, source) for one in read_records(source, shard, 1 << 20)]
 
 
 def fates(family, folder, files=None, by=lambda record: record.source, **settings):

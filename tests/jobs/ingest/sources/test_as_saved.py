@@ -15,6 +15,7 @@ from tests.jobs.ingest.sources.test_table_formats import arrow
 from tests.pipelines.inbox import encode_image
 
 import nextscale
+from nextscale.infra.errors import UserError
 
 TEXTS = {"kind": "table", "columns": {"text": "text"}}
 WESTERN = [
@@ -150,7 +151,7 @@ def test_a_class_number_gives_the_fallback_caption_and_an_unknown_one_gives_none
     else:
         pairs = ({f"{n}.cls": b"%d" % label, f"{n}.png": photos[n]} for n, label in enumerate(labels))
         members = {name: data for pair in pairs for name, data in pair.items()}
-        put(tmp_path / "in", {"all.tar": tar(members), "classnames.txt": "\r\n".join(names)})
+        put(tmp_path / "in", {"all.tar": tar(members), "classnames.txt": "\r\n\r\n".join(names)})
     assert [one for one in curate_captions(tmp_path, kind) if one != "a"] == ["a rose", "a tulip"]
 
 
@@ -160,6 +161,27 @@ def test_the_shards_of_an_earlier_save_are_left_out(tmp_path):
     assert len(fates_by_text("text", tmp_path / "unknown", files, **TEXTS)) == 2
     files["state.json"] = json.dumps({"_data_files": [{"filename": "data-00000-of-00001.arrow"}]})
     assert fates_by_text("text", tmp_path / "saved", files, **TEXTS) == {"new": "train"}
+    files["state.json"] = files["state.json"].replace("00001", "00003")
+    with pytest.raises(UserError, match=r"state\.json: it lists data-00000-of-00003\.arrow, but"):
+        fates_by_text("text", tmp_path / "lost", files, **TEXTS)
+
+
+@pytest.mark.parametrize(
+    ("row", "is_copy"), [({"id": 1, "score": 0.5}, False), ({"id": 1, "image": b"B"}, True)]
+)
+def test_a_saved_dataset_is_read_unless_a_parquet_file_repeats_it(tmp_path, row, is_copy):
+    put(
+        tmp_path,
+        {"data.arrow": arrow([{"id": 1, "image": b"A", "text": "a kite"}]), "a.parquet": parquet([row])},
+    )
+    assert [one.image for one in read_all("t2i", tmp_path, kind="parquet")] == [b"B" if is_copy else b"A"]
+
+
+def test_the_rows_of_a_workbook_keep_their_names_if_a_cell_is_edited(tmp_path):
+    for first in ("a", "a longer text"):
+        put(tmp_path / first, {"rows.xlsx": workbook([["text", "n"], [first, 1], ["b", 2], ["c", 3]])})
+        found = read_all("text", tmp_path / first, **TEXTS, shard_records=2)
+        assert [one.source for one in found] == [f"rows.xlsx#{n:09d}" for n in range(3)]
 
 
 @pytest.mark.parametrize(("name", "write"), [("rows.jsonl", lines), ("rows.parquet", parquet)])

@@ -13,7 +13,7 @@ import pytest
 from nextscale.infra.errors import UserError
 from nextscale.jobs.ingest.sources.discover import list_shards
 from nextscale.jobs.ingest.sources.fetched import pictures_tar
-from nextscale.jobs.ingest.sources.read import read_links, read_pictures
+from nextscale.jobs.ingest.sources.read import read_images, read_links, read_pictures
 from nextscale.jobs.ingest.sources.settings import (
     FolderSource,
     ParquetSource,
@@ -54,7 +54,7 @@ def test_a_file_in_a_folder_affects_only_its_record(folder: FolderSource, name: 
 def test_an_image_is_read_again_without_its_caption(folder: FolderSource) -> None:
     (shard,) = list_shards("t2i", folder)
     Path(folder.uri, "1.txt").unlink()
-    assert [one.image for one in read_pictures(folder, shard, 10**6, frozenset({"1.jpg"}))] == [b"image"]
+    assert [one.image for one in read_images(folder, shard, 10**6, frozenset({"1.jpg"}))] == [b"image"]
 
 
 @pytest.mark.parametrize("leaves_mount_point", [False, True])

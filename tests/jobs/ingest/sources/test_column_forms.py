@@ -9,6 +9,7 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
+from tests.jobs.ingest.sources.listed_files import read as read_located
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files.storage import list_files
@@ -51,7 +52,7 @@ def read(source: OneSource, columns: dict[str, Any]) -> list[Any]:
     (shard,) = reader.list_shards(source, list_files(source.uri))
     if isinstance(source, UrlSource):
         return list(links(source, shard))
-    return list(reader.read(source, shard, 1000, None))
+    return list(read_located(source, shard, 1000, None))
 
 
 @pytest.mark.parametrize("form", TEXT_FORMS | LISTS)

@@ -4,11 +4,12 @@ from pathlib import Path
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
+from tests.jobs.ingest.sources.listed_files import read
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files.storage import list_files
 from nextscale.jobs.ingest.sources import Record
-from nextscale.jobs.ingest.sources.readers.parquet import list_shards, read
+from nextscale.jobs.ingest.sources.readers.parquet import list_shards
 from nextscale.jobs.ingest.sources.settings import CommonCatalogSource
 
 LIMIT = 1000
@@ -64,11 +65,11 @@ def test_damage_takes_no_record_away(tmp_path: Path) -> None:
     table = pa.table({"jpg": pictures, "blip2_caption": [str(n) for n in range(100)]})
     pq.write_table(table, path, row_group_size=10)
     source = CommonCatalogSource(uri=str(tmp_path))
-    (shard,) = list_shards(source, list_files(str(tmp_path)))
     at = pq.ParquetFile(path).metadata.row_group(5).column(0).data_page_offset
     data = bytearray(path.read_bytes())
     data[at : at + 20] = bytes(20)
     path.write_bytes(data)
+    (shard,) = list_shards(source, list_files(str(tmp_path)))
     found = list(read(source, shard, LIMIT, None))
     assert len(found) == len({r.source for r in found}) == 100
     assert [r.reason for r in found] == [None] * 50 + ["not_parquet"] * 10 + [None] * 40

@@ -11,6 +11,7 @@ import pyarrow.parquet as pq
 import pytest
 from damage import write_damaged_parquet
 from fsspec.exceptions import FSTimeoutError
+from tests.jobs.ingest.sources.listed_files import read as read_located
 from tests.platforms import needs_linux
 
 from nextscale.infra.files.storage import list_files
@@ -65,7 +66,7 @@ def places_and_reasons(source: OneSource) -> list[tuple[str, str | None]]:
         if isinstance(source, UrlSource):
             records = links(source, shard)
         else:
-            records = reader.read(source, shard, 1000, None)
+            records = read_located(source, shard, 1000, None)
         found += [(one.source.partition("#")[2], one.reason) for one in records]
     return found
 

@@ -9,11 +9,12 @@ from typing import Any
 
 import pyarrow as pa
 import pytest
+from tests.jobs.ingest.sources.listed_files import read
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files.storage import list_files
 from nextscale.jobs.ingest.sources import Record
-from nextscale.jobs.ingest.sources.readers.jsonl import list_shards, read
+from nextscale.jobs.ingest.sources.readers.jsonl import list_shards
 from nextscale.jobs.ingest.sources.settings import JsonlSource
 
 LIMIT = 1000

@@ -6,11 +6,12 @@ from typing import Any
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
+from tests.jobs.ingest.sources.listed_files import read
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files.storage import list_files
 from nextscale.jobs.ingest.sources import DialogueRecord
-from nextscale.jobs.ingest.sources.readers.parquet import list_shards, read
+from nextscale.jobs.ingest.sources.readers.parquet import list_shards
 from nextscale.jobs.ingest.sources.settings import LlavaOneVisionSource
 
 TURNS = pa.list_(pa.struct([("from", pa.string()), ("value", pa.string())]))

@@ -12,9 +12,9 @@ from PIL import Image
 from nextscale.infra.errors import UserError
 from nextscale.jobs.curate.understanding import check
 from nextscale.jobs.ingest.sources.discover import list_shards
-from nextscale.jobs.ingest.sources.mapped.turns import parse_dialogue
 from nextscale.jobs.ingest.sources.read import read_records
 from nextscale.jobs.ingest.sources.settings import Sources
+from nextscale.jobs.ingest.sources.turns import parse_dialogue
 
 EDIT = {"before": "a", "after": "b", "instruction": "c"}
 TALK = [{"from": "human", "value": "What is it?"}, {"from": "gpt", "value": "A kite."}]
@@ -40,11 +40,9 @@ def records(folder, family, files, **settings):
     put(folder, files)
     source, found = source_of(folder, family, **settings), []
     for shard in list_shards(family, source):
-        own = list(read_records(family, source, shard, 1000))
+        own = list(read_records(source, shard, 1000))
         assert shard.records in (0, len(own))
-        assert [
-            next(read_records(family, source, shard, 1000, frozenset([one.source]))) for one in own
-        ] == own
+        assert [next(read_records(source, shard, 1000, frozenset([one.source]))) for one in own] == own
         found += own
     assert len({one.source for one in found}) == len(found)
     return found

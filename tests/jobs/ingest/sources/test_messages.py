@@ -19,10 +19,10 @@ from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.text.behaviour import BEHAVIOUR
 from nextscale.jobs.ingest.sources import Turn
 from nextscale.jobs.ingest.sources.discover import list_shards
-from nextscale.jobs.ingest.sources.mapped.turns import parse_dialogue, validate_turns
 from nextscale.jobs.ingest.sources.read import read_texts
 from nextscale.jobs.ingest.sources.settings import MessagesSource, Mix, TextJsonlSource
 from nextscale.jobs.ingest.sources.survey.contents import contents_of
+from nextscale.jobs.ingest.sources.turns import parse_dialogue, validate_turns
 from nextscale.jobs.tokenize.extract.encode import Encoder
 from nextscale.model.exports.text_loading import load_text
 from nextscale.model.hub import local_folder

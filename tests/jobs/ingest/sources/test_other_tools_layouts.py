@@ -32,7 +32,7 @@ def read_as_proposed(folder, files):
     proposal = propose(str(folder))
     family = proposal.family
     source = Sources.model_validate({"t2i": {"uri": "."}, family: proposal.settings}).given()[family]
-    return [one for shard in list_shards(family, source) for one in read_records(family, source, shard, 1000)]
+    return [one for shard in list_shards(family, source) for one in read_records(source, shard, 1000)]
 
 
 @pytest.mark.parametrize(

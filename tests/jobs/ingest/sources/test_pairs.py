@@ -1,6 +1,7 @@
 """Edits in two folders."""
 
 import pytest
+from tests.jobs.ingest.sources.listed_files import read as read_located
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
@@ -14,7 +15,7 @@ def records(root, files, **settings):
         (root / name).write_bytes(content)
     source = PairsSource(uri=str(root), shard_records=2, **settings)
     shards = pairs.list_shards(source, storage.list_files(str(root)))
-    found = [one for shard in shards for one in pairs.read(source, shard, 100, None)]
+    found = [one for shard in shards for one in read_located(source, shard, 100, None)]
     assert len(found) == sum(shard.records for shard in shards)
     return {one.source.removeprefix(f"{root}/"): one for one in found}
 

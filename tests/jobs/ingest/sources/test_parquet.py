@@ -3,11 +3,12 @@ from pathlib import Path
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
+from tests.jobs.ingest.sources.listed_files import read
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files.storage import list_files
 from nextscale.jobs.ingest.sources import Record
-from nextscale.jobs.ingest.sources.readers.parquet import list_shards, read
+from nextscale.jobs.ingest.sources.readers.parquet import list_shards
 from nextscale.jobs.ingest.sources.settings import ParquetSource
 
 LIMIT = 1000
@@ -30,8 +31,8 @@ def test_bytes_column(tmp_path: Path) -> None:
     path = write(tmp_path, images, pa.array(["a", "b", "c", None]))
     assert [(r.source, r.image, r.caption, r.reason) for r in records(tmp_path)] == [
         (f"{path}#000000000", b"A", "a", None),
-        (f"{path}#000000001", None, None, "no_image"),
-        (f"{path}#000000002", None, None, "too_many_bytes"),
+        (f"{path}#000000001", None, "b", "no_image"),
+        (f"{path}#000000002", None, "c", "too_many_bytes"),
         (f"{path}#000000003", b"D", None, None),
     ]
 

@@ -2,11 +2,12 @@ import os
 from pathlib import Path
 
 import pytest
+from tests.jobs.ingest.sources.listed_files import read
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files.storage import list_files
 from nextscale.jobs.ingest.sources import EditRecord
-from nextscale.jobs.ingest.sources.published.realedit import list_shards, read
+from nextscale.jobs.ingest.sources.published.realedit import list_shards
 from nextscale.jobs.ingest.sources.settings import RealEditSource
 
 LIMIT = 100

@@ -17,7 +17,7 @@ from web_pages import read_folder as read_page_folder
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.ingest.sources.discover import list_shards
-from nextscale.jobs.ingest.sources.read import read_edits, read_located, read_pages
+from nextscale.jobs.ingest.sources.read import read_edits, read_pages, read_records
 from nextscale.jobs.ingest.sources.settings import FolderSource, WebDatasetSource
 from nextscale.jobs.ingest.sources.survey.reading import read_folder
 from nextscale.jobs.ingest.sources.survey.reading_report import describe_reading
@@ -54,7 +54,7 @@ def recognise(folder):
 
 def read_captioned(member):
     source = member.setting.source
-    records = (one for shard in member.listed.shards for one in read_located(source, shard, 1 << 22, None))
+    records = (one for shard in member.listed.shards for one in read_records(source, shard, 1 << 22))
     return [(one.image, one.caption) for one in records]
 
 

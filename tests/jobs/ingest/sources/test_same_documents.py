@@ -184,7 +184,7 @@ def documents_of(family, layout):
         given = {"t2i": {"uri": "."}, family: layout(Path(folder)) | {"uri": folder}}
         source, found = Sources.model_validate(given).given()[family], []
         for shard in list_shards(family, source):
-            records = read_records(family, source, shard, 10_000)
+            records = read_records(source, shard, 10_000)
             if family == "edit":
                 rows = tuple(score_row(one, shard, EditLimits()) | {"task": "add"} for one in records)
                 found += edit_documents.documents(ShardRows(shard, rows), source)

@@ -7,11 +7,12 @@ from typing import Any
 
 import pytest
 from crafted_tars import CRAFTED
+from tests.jobs.ingest.sources.listed_files import read
 
 from nextscale.infra.files.storage import list_files
 from nextscale.jobs.ingest.sources import EditRecord
-from nextscale.jobs.ingest.sources.published.sharegpt4o import list_shards, read
-from nextscale.jobs.ingest.sources.readers.edit_files import MAX_PICTURES
+from nextscale.jobs.ingest.sources.drafts import MAX_PICTURES
+from nextscale.jobs.ingest.sources.published.sharegpt4o import list_shards
 from nextscale.jobs.ingest.sources.settings import ShareGpt4oSource
 
 LIMIT = 100

@@ -5,11 +5,12 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+from tests.jobs.ingest.sources.listed_files import read
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files.storage import list_files
 from nextscale.jobs.ingest.sources import EditRecord
-from nextscale.jobs.ingest.sources.published.uniworld import list_shards, read
+from nextscale.jobs.ingest.sources.published.uniworld import list_shards
 from nextscale.jobs.ingest.sources.settings import UniWorldSource
 from nextscale.jobs.ingest.sources.shards import Shard
 

@@ -97,7 +97,7 @@ def test_captions_that_are_not_utf8(tmp_path: Path) -> None:
     first, second = listed(ReLaionSource(uri=str(tmp_path)))
     assert (first.caption, first.caption_problem) == (None, "caption_not_utf8")
     assert (second.caption, second.caption_problem) == ("café", None)
-    assert json.loads(str(first.metadata))["site"] == "caf\ufffd"
+    assert json.loads(str(first.metadata))["site"] == "caf?"
 
 
 def test_a_list_of_another_kind_is_an_error_that_names_its_columns(tmp_path: Path) -> None:

@@ -14,11 +14,12 @@ import webdataset
 from crafted_tars import CRAFTED
 from hypothesis import given
 from hypothesis import strategies as st
+from tests.jobs.ingest.sources.listed_files import read
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files.storage import list_files
 from nextscale.jobs.ingest.sources import Record
-from nextscale.jobs.ingest.sources.readers.webdataset import list_shards, read
+from nextscale.jobs.ingest.sources.readers.webdataset import list_shards
 from nextscale.jobs.ingest.sources.settings import WebDatasetSource
 
 LIMIT = 5000
@@ -343,7 +344,7 @@ def test_images_that_differ_in_the_extension_have_their_own_captions(tmp_path):
     ]
     found = records(tmp_path, tar([(name, name.encode()) for name in names]))
     assert [r.caption for r in found] == ["1.jpg.txt", "1.png.txt", None, "2.png.txt", "3.txt", "3.txt"]
-    assert [r.detail for r in found] == [None] * 4 + [f"shares the caption {tmp_path}/s.tar#3.txt"] * 2
+    assert [r.detail for r in found] == [None] * 4 + ["shares the caption s.tar#3.txt"] * 2
 
 
 def test_hostile_names_stay_names(tmp_path: Path) -> None:

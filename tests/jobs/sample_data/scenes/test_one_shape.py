@@ -9,6 +9,7 @@ from statistics import fmean
 import pytest
 from PIL import Image
 
+from nextscale.jobs.ingest.sources.read import read_records
 from nextscale.jobs.ingest.sources.settings import (
     SceneAlbumsSource,
     SceneEditsSource,
@@ -21,7 +22,7 @@ from nextscale.jobs.sample_data.scenes.draw import draw
 from nextscale.jobs.sample_data.scenes.find import find_shapes
 from nextscale.jobs.sample_data.scenes.one_shape_tasks import SIZE, list_tasks
 from nextscale.jobs.sample_data.scenes.oracle import SceneOracle
-from nextscale.jobs.sample_data.scenes.source import list_shards, read
+from nextscale.jobs.sample_data.scenes.source import list_shards
 from nextscale.jobs.sample_data.scenes.tasks import TEST_SEED
 from nextscale.jobs.sample_data.scenes.world import BACKGROUNDS, COLORS, KINDS, Scene, Shape
 
@@ -30,7 +31,7 @@ TASKS = {task.name: task for task in list_tasks()}
 
 def read_all(kind, count, **options):
     source = kind(count=count, size=SIZE, one_shape=True, **options)
-    return [record for shard in list_shards(source, ()) for record in read(source, shard, 0, None)]
+    return [record for shard in list_shards(source, ()) for record in read_records(source, shard, 1 << 30)]
 
 
 def decode(png):

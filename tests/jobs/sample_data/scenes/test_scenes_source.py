@@ -9,9 +9,10 @@ import pytest
 from PIL import Image
 
 from nextscale.jobs.ingest.sources import EditRecord, Record, VideoRecord
+from nextscale.jobs.ingest.sources.read import read_records
 from nextscale.jobs.ingest.sources.settings import SceneEditsSource, ScenesSource, SceneVideosSource
 from nextscale.jobs.sample_data.scenes.find import find_shapes
-from nextscale.jobs.sample_data.scenes.source import list_shards, read
+from nextscale.jobs.sample_data.scenes.source import list_shards
 from nextscale.jobs.sample_data.scenes.videos import sample_video
 from nextscale.jobs.sample_data.scenes.world import is_held_out
 
@@ -34,7 +35,7 @@ def test_what_is_held_out_is_never_shown(kind: Source, count: int) -> None:
 def test_edits_have_the_tasks_that_are_asked_for() -> None:
     source = SceneEditsSource(count=60, tasks={"move": 1, "add": 3}, hold_out=True)
     (shard,) = list_shards(source, [])
-    tasks = [record.task for record in read(source, shard, 0, None)]
+    tasks = [record.task for record in read_records(source, shard, 1 << 30)]
     assert set(tasks) == {"move", "add"}
     assert tasks.count("add") > 2 * tasks.count("move")
     assert _showing_held_out(source) == 0
@@ -44,7 +45,9 @@ def test_edits_have_the_tasks_that_are_asked_for() -> None:
 def test_crowded_edits_mostly_have_different_shapes_to_choose_from() -> None:
     def with_a_choice(crowded: bool) -> float:
         source = SceneEditsSource(count=40, tasks={"remove": 1}, crowded=crowded)
-        records = (record for shard in list_shards(source, []) for record in read(source, shard, 0, None))
+        records = (
+            record for shard in list_shards(source, []) for record in read_records(source, shard, 1 << 30)
+        )
         found = (find_shapes(Image.open(io.BytesIO(record.inputs[0]))).regions for record in records)
         return sum(len({(one.kind, one.color) for one in regions}) > 1 for regions in found) / 40
 
@@ -56,7 +59,7 @@ def test_crowded_edits_mostly_have_different_shapes_to_choose_from() -> None:
 
 def _showing_held_out(source: ScenesSource | SceneEditsSource | SceneVideosSource) -> int:
     """How many records show a combination that is held out."""
-    records = (record for shard in list_shards(source, []) for record in read(source, shard, 0, None))
+    records = (record for shard in list_shards(source, []) for record in read_records(source, shard, 1 << 30))
     return sum(any(is_held_out(*shape) for shape in _shapes(record)) for record in records)
 
 

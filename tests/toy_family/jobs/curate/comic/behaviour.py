@@ -7,7 +7,7 @@ from nextscale.jobs.ingest.sources.read import read_records
 class ComicBehaviour(Behaviour):
     def build_documents(self, batch, source, forgotten=None):
         rows = {row["source"]: row for row in batch.rows}
-        for record in read_records("comic", source, batch.shard, ANY_SIZE, batch.sources):
+        for record in read_records(source, batch.shard, ANY_SIZE, batch.sources):
             row, segments, media = rows[record.source], [], {}
             for number, line in enumerate(record.text.splitlines()):
                 panel = picture_segment(row["sample_id"], number, row["pictures"][number], loss=True)

@@ -11,7 +11,6 @@ from nextscale.jobs.curate.forgotten import EMBEDDED_IMAGES
 from nextscale.jobs.curate.pictures.measures import measure as measure_image
 from nextscale.jobs.curate.stages import Measures, measure
 from nextscale.jobs.ingest.sources import ComicRecord
-from nextscale.jobs.ingest.sources.read import read_records
 
 PANEL = pa.struct({"sha256": pa.string(), "format": pa.string(), "width": pa.int32(), "height": pa.int32()})
 SCHEMA = pa.schema(
@@ -28,10 +27,8 @@ SCHEMA = pa.schema(
 
 
 def run(spec: JobSpec[MeasureComics], report):
-    def read(shard):
-        return read_records("comic", spec.settings.source, shard, spec.settings.max_bytes)
-
-    measures = Measures(ComicRecord, read, measure_comic, SCHEMA, hidden=(EMBEDDED_IMAGES.name,))
+    source, max_bytes = spec.settings.source, spec.settings.max_bytes
+    measures = Measures(ComicRecord, source, max_bytes, measure_comic, SCHEMA, hidden=(EMBEDDED_IMAGES.name,))
     catalogue, files = measure(spec, report, measures, "comics")
     return commit(spec, files, count_rows(catalogue), {})
 
