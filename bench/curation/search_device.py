@@ -30,7 +30,7 @@ def main(device: str, rows: int) -> None:
             neighbours = index.find_earlier()
             seconds[side] = round(time.perf_counter() - start, 2)
             found.append(np.hstack([neighbours.rows_MK, neighbours.cosines_MK]))
-        if not np.array_equal(*found):
+        if not np.array_equal(found[0], found[1]):
             raise SystemExit(f"{device} finds other neighbours with the metric {name}")
         figures[name] = {"rows": rows, "seconds": seconds}
     write_result("search-device", figures, ["numpy", "torch"], device)

@@ -386,6 +386,8 @@ def test_a_home_of_nextflow_keeps_its_trial_its_answers_its_takedown_and_its_que
     assert b"petals" in answered
     shutil.rmtree(folder)
     project.run("video/interleaved")
+    # The job's current version writes to another folder.
+    tar = Path(project.folders("video/interleaved")[0], "data/000000.tar")
     assert (tar.read_bytes(), project.catalogue("video/interleaved")) == (answered, rows)
 
 

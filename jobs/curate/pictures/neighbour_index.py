@@ -295,7 +295,7 @@ def _search_cells(
         device: the device on which torch compares the embeddings, or None for NumPy.
     """
     xp: Any = import_module("torch") if device else np
-    put = partial(xp.tensor, device=device) if device else np.asarray
+    put: Any = partial(xp.tensor, device=device) if device else np.asarray
     probes_MP, end = part[1], part[2].max(initial=0)
     all_ND, queries_MD, ends_M = put(vectors_ND), xp.asarray(put(part[0]), dtype=xp.float32), put(part[2])
     best_MK = put(np.full((len(queries_MD), count), _NO_NEIGHBOUR))
