@@ -118,5 +118,6 @@ def test_the_commands_train_the_chosen_stages_on_two_nodes(page, forked_python):
         "edit",
         "text",
     }
-    schedules = nextscale.load(reader.folder / "my-model").schedules
+    trained = nextscale.load(reader.folder / "my-model").trained
+    schedules = trained.levels[trained.level].schedules()
     assert (len(schedules), nearest(schedules, 1, 1).width) == (41, 512)

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import replace
 from functools import partial
+from itertools import islice
 from typing import Any
 
 import pyarrow as pa
@@ -123,7 +124,7 @@ def _records(plugin: PluginSource, shard: Shard, family: Family) -> Iterator[Any
             fix = "Give it the parameters `shard` and `shards`, or remove `shards` from the recipe"
             raise UserError(f"the plug-in would yield every record {plugin.shards} times", plugin.target, fix)
         values = host.stream_each(check=partial(as_record, family), method=method, keywords=keywords)
-        for number, value in enumerate(values):
+        for number, value in enumerate(islice(values, plugin.limit)):
             place = f"{shard.start:06d}#{number:09d}"
             if isinstance(value, PluginError):
                 yield RECORD_TYPES[family](prefix + place, reason=PLUGIN_FAILED, detail=value.detail)

@@ -46,7 +46,7 @@ from nextscale.jobs.ingest.sources.listings.stamps import read_stamped_files, re
 from nextscale.jobs.ingest.sources.listings.unchanged import Contents, Folder, is_unchanged
 from nextscale.jobs.ingest.sources.listings.unmounted import list_unmounted
 from nextscale.jobs.ingest.sources.places import Root, roots
-from nextscale.jobs.ingest.sources.read import reader_of
+from nextscale.jobs.ingest.sources.read import reader_of, take_first_records
 from nextscale.jobs.ingest.sources.settings import Listed, Mix, OneSource, Source
 from nextscale.jobs.ingest.sources.shards import Shard, publish_shards, read_shards
 from nextscale.jobs.ingest.sources.survey.advice import NoRecordsError
@@ -536,7 +536,8 @@ def _list(
                 if home is None or "current" in storage.list_folders(storage.join(home, raw_asset(family))):
                     raise
                 raise NoDataYetError(error.what, error.where, error.fix) from error
-            shards = [_with_relative_names(shard, setting.root) for shard in result.shards]
+            chosen = take_first_records(one, result.shards, one.limit) if one.limit else result.shards
+            shards = [_with_relative_names(shard, setting.root) for shard in chosen]
             found.entries += result.entries
             found.summaries.append(result.summary)
             found.uris.append(one.uri)

@@ -12,6 +12,7 @@ Readers identify records by location, such as `/data/cats/tom.jpg`. The function
 from __future__ import annotations
 
 import importlib
+from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -41,6 +42,7 @@ from nextscale.jobs.ingest.sources.caption_marks import remove_marks
 from nextscale.jobs.ingest.sources.drafts import Draft, list_urls
 from nextscale.jobs.ingest.sources.fetched import Link, add_downloads, iter_pictures
 from nextscale.jobs.ingest.sources.listings.changed_files import has_changed, require_source, tolerate_changes
+from nextscale.jobs.ingest.sources.listings.entries import facts_of
 from nextscale.jobs.ingest.sources.media import count_bytes, load_record, read_neighbours
 from nextscale.jobs.ingest.sources.places import Root, root_of_part
 from nextscale.jobs.ingest.sources.readers.messages import parse_rendered_chat
@@ -244,6 +246,17 @@ def sample_cells(source: Listed, shard: Shard) -> Iterator[Mapping[str, Any]]:
     return (cells_of(draft.complete().record) for draft in drafts)
 
 
+def take_first_records(source: Listed, shards: Iterable[Shard], limit: int) -> Iterator[Shard]:
+    """Yield the located shards with the first records of each split. `records` says how many each gives."""
+    taken = Counter[str]()
+    for shard in shards:
+        split = facts_of(shard.files[0]).get("split", "")
+        if left := limit - taken[split]:
+            found = shard.records or sum(1 for _ in _read_listed(cast(OneSource, source), shard, 0))
+            taken[split] += min(found, left)
+            yield replace(shard, records=min(found, left))
+
+
 def has_changed_files(source: Source, shard: Shard) -> bool:
     """Return whether any local file of a listed shard has changed or vanished since it was listed."""
     root = root_of_part(source, shard.part)
@@ -262,11 +275,23 @@ def _convert(source: Source, shard: Shard, max_bytes: int, wanted: frozenset[str
         _with_locations(shard, root),
         None if wanted is None else frozenset(map(root.place, wanted)),
     )
-    drafts = _select(one, located, _keep_wanted(reader_of(one).read_drafts(one, located, max_bytes), places))
+    drafts = _select(one, located, _keep_wanted(_read_listed(one, located, max_bytes), places))
     if isinstance(one, kinds.TableSource) and fetch_of(one):
         drafts = add_downloads(drafts, located, root, wanted)
     drafts = tolerate_changes(drafts, _find_record_type(one), located, root, is_whole=wanted is None)
     return (_with_names(draft, root) for draft in drafts)
+
+
+def _read_listed(source: OneSource, shard: Shard, max_bytes: int) -> Iterator[Draft]:
+    """Yield the drafts or links in a located shard's files, up to the source's `limit`."""
+    assert isinstance(source, Listed)
+    reader: Any = reader_of(source)
+    drafts = (
+        map(Draft, reader.links(source, shard))
+        if isinstance(source, UrlSource)
+        else reader.read_drafts(source, shard, max_bytes)
+    )
+    return islice(drafts, source.limit and (shard.records or source.limit))
 
 
 def _keep_wanted(drafts: Iterator[Draft], wanted: frozenset[str] | None) -> Iterator[Draft]:
@@ -275,11 +300,11 @@ def _keep_wanted(drafts: Iterator[Draft], wanted: frozenset[str] | None) -> Iter
 
 def _draft_links(source: OneSource, shard: Shard) -> Iterator[Draft]:
     """Yield a draft for each link of a located shard. A record without URLs gets one link without a URL."""
-    reader = reader_of(source)
+    drafts = _select(source, shard, _read_listed(source, shard, 0))
     if not isinstance(source, kinds.TableSource):
-        yield from _select(source, shard, map(Draft, cast(Any, reader).links(source, shard)))
+        yield from drafts
         return
-    for draft in _select(source, shard, reader.read_drafts(source, shard, 0)):
+    for draft in drafts:
         urls, record = list_urls(draft), draft.record
         metadata = canonical({"urls": urls}) if urls else None
         links: list[str | None] = [*urls] or [None]

@@ -121,6 +121,8 @@ class Listed(Section):
     """
     splits: Literal["all"] | Splits | None = None
     """The uses of the dataset's own splits, or `all` to train on all of them. Null: as with `{}`."""
+    limit: int | None = Field(default=None, ge=1)
+    """Read only this many records from the start of each split, as `run --limit` does. Null: all."""
 
     def __hash__(self) -> int:
         """Hash the source by its `uri`. Readers cache results by source, and `where` is not hashable."""
@@ -255,6 +257,8 @@ class PluginSource(Plugin):
     kind: Literal["plugin"] = "plugin"
     shards: int = Field(default=1, ge=1, le=1_000_000)
     """The number of parallel calls. Each call gets `shard` (from 0) and `shards`, and yields its part."""
+    limit: int | None = Field(default=None, ge=1)
+    """Read only this many records, from the first call, as `run --limit` does. Null: all."""
     shard_records: int = Field(default=256, ge=1)
     """The number of records per shard in later stages."""
     drop_shards: int = Field(default=64, ge=1)

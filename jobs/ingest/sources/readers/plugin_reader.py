@@ -41,7 +41,8 @@ _TYPES = _MEDIA | {
 
 def list_shards(source: PluginSource, _files: Sequence[FileInfo]) -> list[Shard]:
     """Return one placeholder shard for each call of the plug-in. A shard's `start` is the call's number."""
-    return [Shard(f"{n:06d}", (FileInfo(f"plugin#{n}", 0, ""),), start=n) for n in range(source.shards)]
+    calls = range(1 if source.limit else source.shards)
+    return [Shard(f"{n:06d}", (FileInfo(f"plugin#{n}", 0, ""),), start=n) for n in calls]
 
 
 def as_table(family: str, records: Sequence[AnyRecord]) -> pa.Table:

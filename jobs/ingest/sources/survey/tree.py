@@ -14,6 +14,7 @@ from nextscale.infra.files.storage import FileInfo
 HOME_AREAS = frozenset(
     {
         "raw",
+        "trial",
         "curated",
         "shared-images",
         "checkpoints",
