@@ -205,14 +205,15 @@ class StageTrainer:
         kept = [
             one for one in kept if one < len(self._rows) and not self.ceiling.is_above(own, one - resumed)
         ]
-        good = f". The last good checkpoint is {name_of(self._task.output)}@{kept[0]}" if kept else ""
-        change = f"{{{kept[0] if kept else 1}: {{learning_rate: {peak_of(self._stage, step) / 2:g}}}}}"
-        return UserError(
-            f"{what} at step {step + 1}, packs {named}{others}",
-            f"training of {self._task.settings.stage_name!r}",
-            "Launch it again with a lower learning rate, or resume with a lower rate: "
-            f"stages.{self._task.settings.stage_name}.changes: {change}{good}",
-        )
+        name, rate = self._task.settings.stage_name, f"{peak_of(self._stage, step) / 2:g}"
+        fix = f"Launch it again with a lower learning rate, such as stages.{name}.learning_rate: {rate}"
+        if kept:
+            fix += (
+                f". Or resume with a lower rate: stages.{name}.changes: "
+                f"{{{kept[0]}: {{learning_rate: {rate}}}}}"
+                f". The last good checkpoint is {name_of(self._task.output)}@{kept[0]}"
+            )
+        return UserError(f"{what} at step {step + 1}, packs {named}{others}", f"training of {name!r}", fix)
 
     def publish(self, rows: list[Row]) -> None:
         """Write the model and the metrics, and then the receipt that marks them as complete."""
