@@ -152,7 +152,7 @@ def model_card(
     data = ModelCardData(library_name="nextscale", pipeline_tag="text-to-image", tags=["next-scale"])
     stated, prompts = recipe.card or Card(), recipe.evaluation.prompts
     example = "a caption like those of its images" if prompts == "captions" else "a red circle"
-    has_own = isinstance(prompts, list) and bool(prompts)
+    own = prompts[0] if isinstance(prompts, list) and prompts else None
     data.license = stated.license
     start = base or _start(recipe)
     if start and "/" in start and not find_shipped(start) and is_hub_name(start):
@@ -169,9 +169,9 @@ def model_card(
         base=_format_model_name(base),
         autoencoder=autoencoder,
         inputs=_INPUTS[recipe.model.input_features],
-        prompt=shlex.quote(prompts[0]) if has_own else f'"{example}"',
+        prompt=shlex.quote(own) if own else f'"{example}"',
         python_folder=repr(f"./{name}"),
-        python_prompt=repr(prompts[0] if has_own else example),
+        python_prompt=repr(own or example),
         # In an older recipe, this asset name may belong to a benchmark, whose results have other keys.
         scores=as_markdown(judged) if {"scores", "missing"} <= judged.keys() else "",
         credits=settings.credits,

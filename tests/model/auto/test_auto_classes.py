@@ -43,6 +43,13 @@ def test_the_model_generates_edits_and_describes_as_nextscale_load_does(folder, 
     assert AutoModel.from_pretrained(folder, dtype=torch.float16).dtype == torch.float16
 
 
+def test_an_export_loads_by_its_name_on_the_hub(folder, circle, hub):
+    hub.push("team/shapes", folder)
+    model = AutoModel.from_pretrained("team/shapes", dtype=torch.float32, device_map="auto")
+    assert model.generate(PROMPT, seed=3)[0].tobytes() == circle.tobytes()
+    assert model(**AutoProcessor.from_pretrained("team/shapes")(text=[PROMPT], answers=[circle])).loss > 0
+
+
 def test_the_loss_is_low_for_the_right_prompt_only(folder, circle):
     model, processor = AutoModel.from_pretrained(folder), AutoProcessor.from_pretrained(folder)
     right, wrong = (model(**processor([text], [circle])).loss for text in (PROMPT, "a large green star"))

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import re
 import sys
 
 import pytest
@@ -49,6 +50,11 @@ def test_a_lora_is_exported_alone_and_fine_tuned_further(nextscale, hub, tmp_pat
     call("export", "--home=first", "--lora", "-o", "lora")
     assert [path.name for path in (tmp_path / "lora").rglob("*.safetensors")] == ["adapter_model.safetensors"]
     assert "It needs the base model `builtin`" in (tmp_path / "lora/README.md").read_text()
+    for name in ("merged", "lora"):
+        (snippet,) = re.findall(r"```python\n(.*?)```", (tmp_path / name / "README.md").read_text(), re.S)
+        exec(snippet, {})
+        (tmp_path / "image.png").rename(tmp_path / f"{name}.png")
+    assert Image.open(tmp_path / "merged.png").tobytes() == Image.open(tmp_path / "lora.png").tobytes()
     commit = hub.push("team/lora", tmp_path / "lora")
     wanted = image("--model=merged")
     assert image("--model=team/lora") == wanted != image("--model=builtin")
