@@ -175,7 +175,7 @@ def measure(datasets: Path, work: Path, name: str) -> dict[str, Any]:
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("datasets", type=Path, help="the datasets' folder; see docs/results/unified-base.md")
+    parser.add_argument("datasets", type=Path, help="the datasets' folder; see bench/README.md")
     parser.add_argument("work", type=Path, help="a folder for this model's images")
     parser.add_argument("name", metavar="model", help="an export, a home or a shipped model")
     write_result("unified-base", measure(**vars(parser.parse_args())), ["torch", "diffusers", "transformers"])

@@ -79,6 +79,6 @@ def measure(datasets: Path, work: Path) -> dict[str, Any]:
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("datasets", type=Path, help="the datasets' folder; see docs/results/unified-base.md")
+    parser.add_argument("datasets", type=Path, help="the datasets' folder; see bench/README.md")
     parser.add_argument("work", type=Path, help="a folder for the contact sheets")
     write_result("small-decoder", measure(**vars(parser.parse_args())), ["torch", "diffusers"])

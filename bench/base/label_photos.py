@@ -107,6 +107,6 @@ def main(datasets: Path, flowers: Path) -> None:
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("datasets", type=Path, help="the datasets' folder; see docs/results/unified-base.md")
+    parser.add_argument("datasets", type=Path, help="the datasets' folder; see bench/README.md")
     parser.add_argument("flowers", type=Path, help="the folder that flowers_data.py wrote")
     main(**vars(parser.parse_args()))

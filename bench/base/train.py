@@ -70,7 +70,7 @@ def main(datasets: Path, data: Path, home: Path, out: Path, settings: Sequence[s
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("datasets", type=Path, help="the datasets' folder; see docs/results/unified-base.md")
+    parser.add_argument("datasets", type=Path, help="the datasets' folder; see bench/README.md")
     parser.add_argument("data", type=Path, help="the folder that write_data.py wrote")
     parser.add_argument("home", type=Path, help="the round's home")
     parser.add_argument("out", type=Path, help="a new folder for the export")

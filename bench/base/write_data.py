@@ -212,7 +212,7 @@ def main(datasets: Path, out: Path, seeds: Sequence[int]) -> None:
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__.splitlines()[0])
-    parser.add_argument("datasets", type=Path, help="the datasets' folder; see docs/results/unified-base.md")
+    parser.add_argument("datasets", type=Path, help="the datasets' folder; see bench/README.md")
     parser.add_argument("out", type=Path, help="a new folder for the data")
     parser.add_argument("--seeds", type=int, nargs="+", required=True, help="a seed for each part, from 1")
     main(**vars(parser.parse_args()))

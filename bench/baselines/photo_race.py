@@ -23,9 +23,8 @@ from safetensors.torch import load_file
 from torch import Tensor
 
 from bench.baselines import photo_race_rules as rules
-from bench.baselines.photo_race_data import CLASSES, SCHEDULE, Views, encode_photos
-from bench.baselines.race_judges import save
-from bench.baselines.race_search import Settings
+from bench.baselines.photo_race_data import CLASSES, SCHEDULE, Views, encode_photos, save
+from bench.baselines.photo_race_rules import Settings
 from bench.harness import kept, write_result
 from bench.peers.flow import Flow
 from bench.peers.minimal import Minimal

@@ -11,10 +11,9 @@ from pathlib import Path
 from typing import ClassVar
 
 import torch
-from safetensors.torch import load_file
+from safetensors.torch import load_file, save_file
 from torch import Tensor
 
-from bench.baselines.race_judges import save
 from bench.data.flowers_data import read_rows
 from bench.quality.photo_judges import FLOWERS, list_photos
 from nextscale.jobs.common.media.tensors import to_tensor
@@ -81,3 +80,10 @@ def encode_photos(folder: Path, tokenizer: ImageTokenizer, work: Path) -> Views:
                 print(f"encoded {done:,} of {len(photos):,} photos", flush=True)
         save({key: torch.cat([part[key] for part in parts]) for key in parts[0]}, file)
     return Views(**load_file(file))
+
+
+def save(tensors: dict[str, Tensor], path: Path) -> None:
+    """Write tensors to a safetensors file atomically."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    save_file({name: value.contiguous() for name, value in tensors.items()}, path.with_suffix(".partial"))
+    path.with_suffix(".partial").replace(path)

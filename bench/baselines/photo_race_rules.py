@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from bench.baselines.race_search import Settings
+Settings = dict[str, Any]
 
 MODELS = {"passes": "nextscale", "flow": "flow", "var": "VAR", "one-pass": "no passes"}
 """The label of each model's row in the sheet of samples, by the model's name."""

@@ -14,18 +14,41 @@ summed over its process tree. The cost of a further photo is the slope between t
 from __future__ import annotations
 
 import argparse
+import os
 import shutil
 import subprocess
 import sys
+import time
+from contextlib import suppress
 from pathlib import Path
 
 import numpy as np
+import psutil
 from PIL import Image
 
 from bench.harness import write_result
-from bench.orchestration.everyday import _CURATE, _DECODE, ROOT, measure, nextscale
 
 FEW, SOME, MANY = 20, 1_000, 5_000
+ROOT = Path(__file__).parents[2]
+
+_DECODE = "import glob, PIL.Image as I\nfor one in glob.glob('photos/*.jpg'): I.open(one).convert('RGB')"
+_MAIN = "import sys; from nextscale.pipelines.cli.main import main; sys.exit(main())"
+_CURATE = "run", "--recipe=folder", "--select=t2i/captioned", "--set=sources.t2i.uri=photos"
+
+
+def measure_cpu(code: str, arguments: tuple[str, ...], folder: Path, checkout: Path) -> float:
+    """Run Python code in a folder, and return the CPU seconds of its process tree."""
+    own = {"PYTHONPATH": str(checkout / "src"), "NEXTSCALE_HOME": "home", "PYTHONDONTWRITEBYTECODE": ""}
+    seconds, before = dict[psutil.Process, float](), sum(os.times()[2:4])
+    process = subprocess.Popen([sys.executable, "-c", code, *arguments], cwd=folder, env=os.environ | own)
+    root = psutil.Process(process.pid)
+    while process.poll() is None:
+        with suppress(psutil.Error):
+            seconds |= {one: sum(one.cpu_times()[:2]) for one in (root, *root.children(recursive=True))}
+        time.sleep(0.25)
+    if process.returncode:
+        sys.exit(process.returncode)
+    return round(max(sum(seconds.values()), sum(os.times()[2:4]) - before), 2)  # Nothing waits for workers.
 
 
 def write_photos(photos: Path, work: Path) -> None:
@@ -52,7 +75,7 @@ def write_photos(photos: Path, work: Path) -> None:
 
 def measure_checkout(folder: Path, checkout: Path) -> float:
     """Curate the photos of a folder in a new home, and return the CPU seconds."""
-    seconds = measure(nextscale(*_CURATE, "--set=sources.t2i.uri=photos"), folder, checkout)["cpu_seconds"]
+    seconds = measure_cpu(_MAIN, _CURATE, folder, checkout)
     shutil.rmtree(folder / "home")
     return seconds
 
@@ -68,7 +91,7 @@ def main(photos: Path, work: Path, before: Path | None) -> None:
         folder = work / str(count)
         for name, checkout in checkouts.items():
             seconds[name][count] = measure_checkout(folder, checkout)
-        seconds["pillow"][count] = measure([sys.executable, "-c", _DECODE], folder, ROOT)["cpu_seconds"]
+        seconds["pillow"][count] = measure_cpu(_DECODE, (), folder, ROOT)
         print(count, {name: one[count] for name, one in seconds.items()}, flush=True)
     further = {name: round((one[MANY] - one[SOME]) / (MANY - SOME) * 1e3, 2) for name, one in seconds.items()}
     ratios = {name: round(further[name] / further["pillow"], 2) for name in checkouts}

@@ -209,7 +209,7 @@ def extract_tokens(spec: JobSpec[Any], unit: Unit[Any]) -> Receipt:
 def draw_embeddings(shard: Shard) -> npt.NDArray[np.float16]:
     """Return clustered embeddings [N, D] of unit length. A copy's cosine is 0.01 above the threshold.
 
-    The largest of the 10,000 clusters has a tenth of the images, as in `bench.curation.duplicates`.
+    The largest of the 10,000 clusters has a tenth of the images.
     """
 
     def normalise(vectors_ND: npt.NDArray[Any]) -> npt.NDArray[Any]:

@@ -2,7 +2,7 @@
 
     python -m bench.data.emoji_data ./emoji-data
 
-The same font, CLDR release and options give the same files. docs/results/shipped-models.md credits the data.
+The same font, CLDR release and options give the same files. THIRD_PARTY_NOTICES.md credits the data.
 """
 
 from __future__ import annotations

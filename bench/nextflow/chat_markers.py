@@ -21,8 +21,7 @@ from transformers import AutoModelForCausalLM
 from bench.harness import write_result
 from bench.nextflow import shapes
 from bench.nextflow.score import measure_prose, read_articles
-from bench.nextflow.study import LANGUAGE_MODEL, SCHEDULE, SIDE
-from bench.quality.scenes import PACKAGES
+from bench.nextflow.study import LANGUAGE_MODEL, PACKAGES, SCHEDULE, SIDE
 from nextscale.jobs.common.models.load import load_tokenizer, new_transformer
 from nextscale.jobs.common.models.settings import Model
 from nextscale.jobs.common.training.optimizers.engine import start_engine

@@ -16,9 +16,8 @@ from typing import Any
 import nextscale
 from bench.data.flowers_data import KINDS
 from bench.harness import write_result
-from bench.nextflow.study import LANGUAGE_MODEL
+from bench.nextflow.study import LANGUAGE_MODEL, PACKAGES
 from bench.quality.photo_judges import name_images, score_names
-from bench.quality.scenes import PACKAGES
 from nextscale.jobs.common.charts.sheets import contact_sheet
 
 SAMPLES_PER_KIND, PIXELS = 40, 128

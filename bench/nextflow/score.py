@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import argparse
 import io
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from functools import partial
 from pathlib import Path
 from statistics import fmean, stdev
@@ -19,12 +19,12 @@ from typing import Any
 
 import torch
 from PIL import Image
+from scipy.stats import binomtest
 from transformers import AutoModelForCausalLM
 
 from bench.harness import kept, write_result
 from bench.nextflow import shapes
-from bench.nextflow.study import LANGUAGE_MODEL, SCHEDULE, SIDE, STAGES, list_branches, open_project
-from bench.quality.scenes import PACKAGES, share
+from bench.nextflow.study import LANGUAGE_MODEL, PACKAGES, SCHEDULE, SIDE, STAGES, list_branches, open_project
 from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.jobs.common.charts.sheets import contact_sheet
 from nextscale.jobs.evaluate.tasks.solve import solve_examples
@@ -58,6 +58,17 @@ _QUESTIONS = {
 
 _PICTURE = Path(__file__).parents[2] / "docs/pictures/nextflow-study.jpg"
 _SHOWN = 8
+
+
+def share(verdicts: Iterable[bool]) -> dict[str, Any]:
+    """Return the fraction of true verdicts, their total number, and the 95% Wilson confidence interval."""
+    right = list(verdicts) or [False]
+    interval = binomtest(sum(right), len(right)).proportion_ci(method="wilson")
+    return {
+        "right": round(sum(right) / len(right), 3),
+        "of": len(right),
+        "interval": [round(float(end), 3) for end in interval],
+    }
 
 
 def main() -> None:

@@ -20,6 +20,7 @@ from transformers import AutoConfig, AutoModelForCausalLM, AutoTokenizer
 import nextscale
 from bench.nextflow.shapes import write_dataset
 
+PACKAGES = ["torch", "transformers"]
 LANGUAGE_MODEL = "HuggingFaceTB/SmolLM2-135M-Instruct"
 SIDE, SCHEDULE = 32, [1, 2, 3, 4]
 STEPS = {"alignment": 30, "pretrain_small": 10, "pretrain_large": 300, "continued": 30, "sft": 320}

@@ -4,7 +4,7 @@
 
 DATA is the output of `bench/data/flowers_data.py`, except in the part `clothes`. WORK keeps images and homes,
 so an interrupted part resumes. Each part writes a results file of its own, and a contact sheet into WORK. See
-docs/results/photos.md.
+docs/results/learning.md#photos.
 
 Shapes: N images.
 """

@@ -8,7 +8,7 @@ from docs.tools.markdown import page, table
 
 INTRODUCTION = """\
 No setting changes these limits. The limits that you can change are among the [filter rules](rules.md) and
-the [recipe keys](recipe.md). [Limits of the readers](folders.md#limits-of-the-readers) says how much of a
+the [recipe keys](recipe.md). [Limits of the readers](sources.md#limits-of-the-readers) says how much of a
 dataset is searched for captions and splits."""
 
 _SOURCES = "jobs.ingest.sources"

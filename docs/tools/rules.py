@@ -18,8 +18,8 @@ from nextscale.jobs.curate.rules import Rule
 INTRODUCTION = """\
 A record is rejected for the first rule that it breaks. A setting's full key is its heading and its name, as
 in `--set curation.t2i.filters.min_side=256`. A shipped recipe or an [older home](upgrading.md#defaults) may
-replace these defaults, and `nextscale recipe curation` prints the values that apply to you. See also the
-[reasons that are not thresholds](reasons.md)."""
+replace these defaults, and `nextscale recipe curation` prints the values that apply to you. Other reasons
+are on the page of [their step](index.md#the-pipeline)."""
 
 _HEADER = "| reason | what is measured | setting: default |\n|---|---|---|"
 

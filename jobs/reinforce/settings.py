@@ -68,7 +68,7 @@ class ServedReward(Reward):
     """A reward model behind an HTTP server.
 
     The server receives `{"prompts": [...], "images": [PNG as base64, ...]}`, and answers with `{"scores":
-    [...]}`. docs/reference/rewards.md describes the whole protocol.
+    [...]}`. docs/reference/reinforcement.md#rewards describes the whole protocol.
     """
 
     kind: Literal["http"] = "http"

@@ -251,7 +251,7 @@ class Model:
     @cached_property
     def _refining_generator(self) -> Generator:
         if self.trained.refiner is None:
-            fix = "Give its recipe a section `diffusion`, as in docs/reference/diffusion.md, and run it"
+            fix = "Give its recipe a section `diffusion`, as in docs/reference/tokenizer.md, and run it"
             raise UserError(f"the model {self.trained.name} has no trained diffusion decoder", "refine", fix)
         return self._generator.refining(self.trained.refiner)
 

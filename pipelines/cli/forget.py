@@ -75,10 +75,10 @@ def forget(
     `<home>/forgotten.json`. Current packs are rebuilt without them, and older packs that hold them are
     deleted. All other packs stay byte for byte the same.
 
-    An image is forgotten under any name, caption or source, and so are its resized, re-encoded or mirrored
-    copies, even if they arrive later. Every copy that curation has rejected in a record's favour, such as a
-    crop, is forgotten with the record. Other cropped or framed copies, and images that are merely
-    similar, are listed, but not removed. Forgetting an image of a page forgets every page that shows it.
+    An image is forgotten under any name, caption or source, and so are its resized, re-encoded, mirrored and
+    slightly cropped copies, even if they arrive later. So is every copy that curation has rejected in the
+    record's favour. Other cropped or framed copies, and images that are merely similar, are listed, but not
+    removed. Forgetting an image of a page forgets every page that shows it.
 
     Nothing is retrained. The command lists the checkpoints that saw the documents, and the outputs of
     curation and extraction that still contain them. With `--purge`, it also deletes the images, thumbnails

@@ -5,7 +5,7 @@
 #     nextscale generate "a caption like yours"
 #
 # The image tokenizer, the levels, the dialogue format and the sampling settings come from the model.
-# See docs/reference/pretrained.md.
+# See docs/reference/transformer.md#fine-tuning.
 
 format: 3
 name: finetune

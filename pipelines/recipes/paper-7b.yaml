@@ -33,7 +33,7 @@ sources:
     kind: mix
     parts:
       uniworld: {kind: uniworld, uri: s3://data/uniworld-v1}
-      realedit: {kind: realedit, uri: s3://data/realedit}   # download its images first: see docs/reference/edits.md
+      realedit: {kind: realedit, uri: s3://data/realedit}   # download its images first: see docs/reference/families.md#edits
       sharegpt4o: {kind: sharegpt4o, uri: s3://data/sharegpt-4o-image}
   subject: {kind: omnicorpus, uri: s3://data/omnicorpus-cc, fetch: *fetch}   # ours: 5.3.2 names no dataset
   web: {kind: omnicorpus_cc, uri: s3://data/omnicorpus-cc, fetch: *fetch}
@@ -85,7 +85,7 @@ curation:
     crop_bars: false
     scores: *safety                   # ours: long clips are split, not discarded; captions decide the classes, not SigLIP
     flow: {kind: raft, model: large}  # the size is ours
-    motion: {mode: paper}             # the thresholds are ours; docs/reference/videos.md#stages compares this rule with our own
+    motion: {mode: paper}             # the thresholds are ours
   web:                                # 5.4 names no filters for web pages, so all are ours
     scores: *safety
     images: {min_side: 256}
@@ -283,6 +283,6 @@ evaluation:
   stages: [pretrain_256, pretrain_512, pretrain_1024, continued, reasoning, sft, rl]
   prompts: [a red panda in the snow, a street in Lisbon at dusk, a glass of lemonade on a wooden table]
 
-# The paper reports its results without the diffusion decoder of 3.3. To add one, see docs/reference/diffusion.md.
+# The paper reports its results without the diffusion decoder of 3.3. To add one, see docs/reference/tokenizer.md#the-diffusion-decoder.
 # The benchmarks of section 6 need clones of their repositories, and judge models. To add them, see
 # docs/reference/benchmarks.md.

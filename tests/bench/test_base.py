@@ -1,18 +1,15 @@
 """The data of the base model is what its instructions say, and can be written again."""
 
 import random
-from pathlib import Path
 
 import numpy as np
 import pytest
 from PIL import Image, ImageDraw
 from tests.jobs.sample_data.example_data.test_example_data import read_files
 
-import nextscale
 from bench.base.edits import KINDS_FOR_ANY_IMAGE, compute_edits
 from bench.base.photos import Photo, correct_articles, read_photos
 from bench.base.scenes import BACKDROPS, Cutout, Scene, find_mask, paint_backdrop
-from bench.base.trials import deepen_export
 from bench.base.write_data import Material, write_part
 
 
@@ -75,16 +72,3 @@ def test_no_held_out_photo_is_trained_on_even_in_another_folder():
 
 def test_articles_suit_their_nouns():
     assert correct_articles("a red shoes on a orange mat by a hat") == "red shoes on an orange mat by a hat"
-
-
-def test_a_deepened_model_has_more_layers_and_generates_the_same_image(tmp_path):
-    export = Path(__file__).parents[2] / "model/weights/builtin"
-    model = nextscale.load(export)
-    layers = model.transformer.config.layers + 1
-    deepen_export(export, layers, tmp_path)
-    deeper = nextscale.load(tmp_path)
-    assert len(deeper.transformer.model.layers) == layers
-    assert (
-        deeper.generate("a red circle", seed=0)[0].tobytes()
-        == model.generate("a red circle", seed=0)[0].tobytes()
-    )

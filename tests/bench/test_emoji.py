@@ -12,7 +12,6 @@ from support import commit
 from tests.unfitted import draft
 
 from bench.data import emoji_data, emoji_scenes, emoji_text, emoji_things
-from bench.quality import emoji
 from nextscale.infra.errors import UserError
 from nextscale.jobs.evaluate.model_card import model_card
 from nextscale.model.exports.exported import unknown_words
@@ -48,12 +47,7 @@ def test_missing_files_are_named_with_their_packages(things, tmp_path):
 def test_training_never_shows_a_held_out_composition(things):
     few = things[::60]
     trained = [scene for scene, _, _ in islice(emoji_data.training_samples(few, 0), 3000)]
-    for layout in emoji_scenes.LAYOUTS:
-        seen, held_out = (
-            emoji.choose_cases(few, few, trained, layout, one, 0) for one in ("seen", "held_out")
-        )
-        assert {case.scene for case in seen} <= set(trained)
-        assert not {case.scene for case in held_out} & set(trained)
+    assert not any(scene.is_held_out for scene in trained)
     backgrounds = {(thing, scene.background) for scene in trained for thing in scene.things}
     assert len(backgrounds) == len(few) * (len(emoji_scenes.BACKGROUNDS) - 1)
 
@@ -106,26 +100,6 @@ def test_names_and_their_synonyms_have_a_token_that_no_other_thing_has(things, t
     assert text.decode(text.encode("A top hat at the top, cat face")) == "a top hat at the top, cat face"
 
 
-@pytest.mark.parametrize("layout", ["alone", "small", "pair"])
-def test_real_images_count_as_memorised_and_those_of_other_prompts_do_not(things, layout):
-    few = things[::100]
-    cases = emoji.choose_cases(few, few, [], layout, "held_out", 0)
-    real = [case.scene.image() for case in cases]
-    right = emoji.compare_pixels(cases, real, few)
-    assert (right["memorised"], right["background"]) == (1, 1)
-    wrong = emoji.compare_pixels(cases, [*real[1:], real[0]], few)
-    assert wrong["memorised"] < 0.4
-    assert wrong["background"] < 0.8
-    assert wrong["psnr"] < 20 < right["psnr"]
-
-
-def test_a_sheet_keeps_its_images_large(things):
-    cases = emoji.sheet_cases(things, 0)[-16:]
-    assert [case.scene.is_held_out for case in cases] == [False, True] * 8
-    sheet = emoji.sheet([case.scene.image() for case in cases], [case.prompt for case in cases])
-    assert sheet.width > 16 * 128
-
-
 def test_the_card_has_the_recipes_credits_licence_and_limits(tmp_path):
     recipe = draft(str(tmp_path), "emoji").recipe
     settings = exported_with("builtin").model_copy(update={"credits": recipe.card.credits})
@@ -158,16 +132,6 @@ def test_a_model_card_and_its_settings_have_no_secrets_of_urls(tmp_path):
     settings = exported_with("builtin").model_copy(update={"credits": [credit]})
     assert "- See https://a.test/?id=1\n" in model_card("emoji", recipe, settings, None)
     assert type(settings).model_validate(settings.model_dump()).credits == ["See https://a.test/?id=1"]
-
-
-@pytest.mark.integration
-def test_the_shipped_model_generates_held_out_compositions(things):
-    model = emoji.Model("emoji", None)
-    cases = emoji.choose_cases(things[::300], things, [], "pair", "held_out", 0)
-    images = model.sample(cases, 0)
-    own = emoji.compare_pixels(cases, images, things[::300])
-    assert own["memorised"] == own["background"] == 1
-    assert own["psnr"] > 25 > emoji.compare_pixels(cases, images[::-1], things[::300])["psnr"]
 
 
 def test_the_shipped_model_is_small_and_warns_of_unknown_words():

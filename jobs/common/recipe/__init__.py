@@ -113,7 +113,7 @@ class Curation(Section):
     default is `{}` if that source is set."""
     check_texts: bool = True
     """Whether to clean captions, instructions and answers, and to reject refusals, error messages and other
-    faults (docs/reference/text-checks.md)."""
+    faults (docs/reference/curation.md#text-checks)."""
     redact: Redaction | None = Redaction(phone=None)
     """Redacts personal data in all families' documents. The default replaces e-mail addresses, `{}` also
     phone numbers, and null nothing."""
@@ -189,7 +189,7 @@ class Recipe(Section):
     """
     curation: Curation = Curation()
     vlm: VlmSettings = SourceText()
-    """The vision-language model (VLM) that captions and judges images: docs/reference/vlm.md."""
+    """The vision-language model (VLM) that captions and judges images: docs/reference/curation.md."""
     levels: dict[str, FrameLevel]
     """Resolution levels by name, each with its multi-scale schedules. Fine-tuning inherits the levels of
     `model.pretrained`.

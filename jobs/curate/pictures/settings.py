@@ -180,7 +180,7 @@ class Captions(Section):
     """Maximum caption length in characters."""
     fallback: str | None = Field(default=None, min_length=1)
     """The caption for images that get none from the source or from a model, such as `a photo of Rex`.
-    `{folder}` stands for the image's class: docs/reference/folders.md#classes. Null: such images are
+    `{folder}` stands for the image's class: docs/reference/sources.md#classes. Null: such images are
     rejected.
     """
     template: str | None = Field(default=None, min_length=1)

@@ -116,7 +116,7 @@ class T2ICuration(Section):
     selection: Selection = Selection()
     main_subject: MainSubject | None = None
     """The cropping of photos to their subject, and the selection of typical photos
-    (docs/reference/images.md). Null: neither is done.
+    (docs/reference/curation.md#stages). Null: neither is done.
     """
     topics: Topics = Topics()
     balance: Balance = Balance()

@@ -25,7 +25,7 @@ class DisFlow(Section):
 
 
 class RaftFlow(Section):
-    """Optical flow by torchvision's RAFT, which checks DIS's result (docs/reference/videos.md#raft)."""
+    """Optical flow by torchvision's RAFT, which checks DIS's result (docs/reference/families.md#raft)."""
 
     kind: Literal["raft"] = "raft"
     model: Literal["small", "large"] = "small"

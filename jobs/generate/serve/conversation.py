@@ -2,7 +2,7 @@
 
 Most training documents have no system message and only one question, with the images before the question. A
 model that was trained only on such documents answers with nonsense in any other format.
-docs/reference/serving.md has the measurements.
+Without that, `builtin` gave 9 right descriptions of 32 after an earlier answer, instead of 30.
 """
 
 from __future__ import annotations

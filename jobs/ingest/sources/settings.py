@@ -85,7 +85,7 @@ Where = dict[str, Condition | _Values]
 
 
 class Splits(Section):
-    """The uses of a dataset's own splits: docs/reference/splits.md. A split without a use is left out."""
+    """The uses of a dataset's own splits: docs/reference/sources.md#splits. Other splits are left out."""
 
     train: Names | None = None
     """The splits to train on. Null: those whose names say so."""
@@ -101,12 +101,12 @@ class Listed(Section):
     """A source that is read from files. It is split into shards (units of work) and drops (partitions)."""
 
     uri: str
-    """The source's local folder or URI, such as `s3://bucket/prefix`: docs/reference/storage.md#storage."""
+    """The source's local folder or URI, such as `s3://bucket/prefix`: docs/reference/sources.md#storage."""
     drop_shards: int = Field(default=64, ge=1)
     """The number of shards per drop (data partition)."""
     include: Names | None = None
     """The patterns of the files to read, such as `cats/**` or `*.png`:
-    docs/reference/splits.md#choosing-files-and-rows.
+    docs/reference/sources.md#choosing-files-and-rows.
     Null: all files.
     """
     exclude: Names | None = None
@@ -133,7 +133,7 @@ class Listed(Section):
 
 
 class FolderSource(Listed):
-    """A folder of images, with captions in `.txt` files or in lists: docs/reference/folders.md."""
+    """A folder of images, with captions in `.txt` files or in lists: docs/reference/sources.md#folders."""
 
     kind: Literal["folder"] = "folder"
     shard_records: int = Field(default=256, ge=1)
@@ -599,7 +599,7 @@ class MegaMathSource(Listed):
 
 
 class PageFolderSource(Listed):
-    """A folder of Markdown or HTML pages with their images: docs/reference/web-pages.md."""
+    """A folder of Markdown or HTML pages with their images: docs/reference/families.md#web-pages."""
 
     kind: Literal["pages"] = "pages"
     shard_records: int = Field(default=64, ge=1)
@@ -775,7 +775,7 @@ class _TableWithImages(TableSource):
 
 
 class ImageTableSource(_TableWithImages):
-    """Tables of images, with any column names: docs/reference/tables.md."""
+    """Tables of images, with any column names: docs/reference/sources.md#tables."""
 
     kind: Literal["table"] = "table"
     columns: ImageColumns
@@ -786,28 +786,28 @@ class ImageTableSource(_TableWithImages):
 
 
 class EditTableSource(_TableWithImages):
-    """Tables of image edits, with any column names: docs/reference/tables.md."""
+    """Tables of image edits, with any column names: docs/reference/sources.md#tables."""
 
     kind: Literal["table"] = "table"
     columns: EditColumns
 
 
 class DialogueTableSource(_TableWithImages):
-    """Tables of dialogues about images, with any column names: docs/reference/tables.md."""
+    """Tables of dialogues about images, with any column names: docs/reference/sources.md#tables."""
 
     kind: Literal["table"] = "table"
     columns: DialogueColumns
 
 
 class TripletTableSource(_TableWithImages):
-    """Tables of instructions, reasoning and images: docs/reference/tables.md."""
+    """Tables of instructions, reasoning and images: docs/reference/sources.md#tables."""
 
     kind: Literal["table"] = "table"
     columns: TripletColumns
 
 
 class VideoTableSource(TableSource):
-    """Tables of videos or their spans, with any column names: docs/reference/tables.md."""
+    """Tables of videos or their spans, with any column names: docs/reference/sources.md#tables."""
 
     kind: Literal["table"] = "table"
     columns: VideoColumns
@@ -816,7 +816,7 @@ class VideoTableSource(TableSource):
 
 
 class TextTableSource(TableSource):
-    """Tables of texts, with any column names: docs/reference/tables.md."""
+    """Tables of texts, with any column names: docs/reference/sources.md#tables."""
 
     kind: Literal["table"] = "table"
     columns: TextColumns

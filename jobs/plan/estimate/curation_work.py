@@ -139,7 +139,7 @@ def _estimate_duplicate_search(step: Step, drop: float, has_earlier_drops: bool)
     """Return the core-seconds and bytes per image of duplicate search, which a job's measured rate omits.
 
     `drop` is the number of images in one drop. The constants are rounded up from
-    `bench/curation/duplicates.py`. Perceptual signatures and embeddings are counted as uncompressed.
+    runs of up to 100 million hashes. Perceptual signatures and embeddings are counted as uncompressed.
     """
     if step.job == "curate.t2i.select" and step.settings.selection.min_similarity is not None:
         return min(drop / 2 / 40e6, 3e-4), 0  # Only a small drop has all its pairs compared.

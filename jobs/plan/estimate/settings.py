@@ -21,7 +21,7 @@ class Records(Section):
     captioned: float = Field(default=0, ge=0, le=1)
     """The fraction of the images that have a caption, so that no model has to write one."""
     imported_kilobytes: float = Field(default=0, ge=0)
-    """The mean kB of a record that the import copies: docs/reference/changing-data.md#the-import."""
+    """The mean kB of a record that the import copies: docs/reference/sources.md#the-import."""
     per_shard: float = Field(default=2000, ge=0)
     """The number of records per shard.
 

@@ -87,7 +87,7 @@ DRAWING = 2 * 2.6 / 3
 """The time to generate an image, divided by the time to train on it.
 
 Generation takes two forward passes for guidance, each 2.6 times slower than its FLOPs suggest
-(bench/results/generate-cpu.json). Training takes one forward and one backward pass.
+(measured on a CPU). Training takes one forward and one backward pass.
 """
 BYTES_PER_WEIGHT = 4 + 2 * 12
 """The bytes that a tokenizer's training stores per parameter: the model, and two whole checkpoints."""

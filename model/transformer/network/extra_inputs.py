@@ -1,6 +1,6 @@
 """Add optional features to each image cell's input: its position, neighbours, source image and prompt.
 
-The paper has none of these; see docs/results/ablations.md. A large model learns to gather this information by
+The paper has none of these. A large model learns to gather this information by
 attention, but a small model spends most of a short training on that. The *source* of an image is the previous
 image in its document, such as the input of an edit.
 

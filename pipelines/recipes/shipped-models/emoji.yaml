@@ -2,7 +2,7 @@
 # The shipped model `emoji`: over a thousand named emoji at 96x96 pixels, shown alone, at a given position or
 # in pairs. Training takes about one core-hour.
 #
-#     python -m bench.data.emoji_data ./emoji-data              # in a checkout; see docs/results/shipped-models.md
+#     python -m bench.data.emoji_data ./emoji-data              # in a checkout
 #     nextscale run --recipe emoji --home ./emoji-home     # you can stop it at any time; it resumes exactly
 #
 # demo.yaml explains each section.
@@ -35,7 +35,7 @@ levels:
     schedule: [1, 6]
     cell: 16
 
-tokenizer:              # its codebook holds the drawings, cell by cell: see docs/results/shipped-models.md
+tokenizer:              # its codebook holds the drawings, cell by cell
   preset: scenes
   sizes:
     codebook_size: 22528

@@ -1,5 +1,5 @@
 # yaml-language-server: $schema=../recipe.schema.json
-# Continues `builtin` on edits and descriptions. docs/results/ablations.md explains why `builtin` is poor at them.
+# Continues `builtin` on edits and descriptions. Its small semantic branch keeps `builtin` from copying an image.
 #
 #     nextscale run --recipe scenes-edits --home ./edits
 #     nextscale export --home ./edits -o my-model

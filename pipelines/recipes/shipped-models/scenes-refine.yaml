@@ -1,6 +1,6 @@
 # yaml-language-server: $schema=../recipe.schema.json
 # A small diffusion decoder for the codes of the shipped model `builtin`. It shows how the parts fit
-# together, but trains too briefly to decode as well as the tokenizer: see docs/reference/diffusion.md.
+# together, but trains too briefly to decode as well as the tokenizer: see docs/reference/tokenizer.md#the-diffusion-decoder.
 #
 #     nextscale run --recipe scenes-refine --select group:diffusion
 #

@@ -3,7 +3,7 @@
 #
 #     python -m bench.base.train DATASETS ./data ./home-1 ./model-1
 #
-# That script adds the data's paths and credits, and exports the model. See docs/results/unified-base.md.
+# That script adds the data's paths and credits, and exports the model. See bench/README.md.
 
 format: 3
 name: unified-base

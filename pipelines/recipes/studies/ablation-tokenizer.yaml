@@ -3,7 +3,7 @@
 #
 #     nextscale run --recipe ablation-tokenizer --home ./tokenizers
 #
-# docs/reference/evaluation.md#ablations explains variants and seeds; docs/results/ablations.md has the result.
+# docs/reference/evaluation.md#ablations explains variants and seeds.
 
 format: 3
 name: ablation-tokenizer

@@ -71,7 +71,7 @@ def test_a_misspelt_key(in_process: Run, tmp_path: Path) -> None:
 def test_a_missing_recipe(in_process: Run) -> None:
     message = line(in_process("run", "--recipe", "mine.yaml"))
     assert message.startswith("mine.yaml: no such recipe. ")
-    assert {"demo", "emoji", "fashion-mnist", "finetune", "folder"} <= set(message.replace(",", " ").split())
+    assert {"demo", "emoji", "finetune", "folder"} <= set(message.replace(",", " ").split())
 
 
 def test_a_misspelt_setting(in_process: Run) -> None:

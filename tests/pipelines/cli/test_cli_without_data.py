@@ -35,7 +35,7 @@ def test_a_plan_without_images_says_how_many_it_assumes():
     assert f"no ./pictures, so this is an estimate for {planning.ASSUMED_IMAGES:,}" in found["warnings"][-1]
 
 
-@pytest.mark.parametrize("name", ["folder", "finetune", "one-node", "fashion-mnist", "cifar-10-paper"])
+@pytest.mark.parametrize("name", ["folder", "finetune", "one-node", "photos"])
 def test_only_the_missing_folder_of_a_shipped_recipe_is_assumed(name, tmp_path):
     def missing(*overrides):
         return planning._missing_example_folder(name, draft("home", name, list(overrides)).recipe)

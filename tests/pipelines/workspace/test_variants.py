@@ -136,11 +136,6 @@ def test_differences_are_those_of_a_paired_t_test():
     assert (metric.cell("begun", 3), metric.difference_cell("begun")) == ("1.500 (n=1)", "+0.500")
 
 
-@pytest.mark.parametrize("path", [*ROOT.glob("bench/ablations/*.yaml")], ids=lambda path: path.stem)
-def test_the_recipes_of_the_findings_are_valid(path, tmp_path):
-    assert draft(str(tmp_path), str(path)).recipe.variants
-
-
 @pytest.mark.chaos
 def test_one_command_runs_all_variants_and_a_failure_holds_up_no_other(tmp_path, ray_session, capsys):
     from tests.pipelines.pages.test_pages import visit

@@ -1,8 +1,8 @@
 """List the published datasets that `kind: table` reads, each with its mapping from roles to columns.
 
 A preset is only a proposal: `inspect` prints its mapping, and the recipe holds that mapping. So a preset can
-be added or corrected without changing what an existing recipe reads. docs/reference/datasets.md says what
-each schema was checked against.
+be added or corrected without changing what an existing recipe reads. The schemas come from the datasets'
+cards and from other readers, and not from the published files.
 """
 
 from __future__ import annotations
