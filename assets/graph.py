@@ -30,11 +30,11 @@ from nextscale.assets.partitions import FAMILIES
 from nextscale.assets.tokenize import diffusion, tokenizer, tokens
 from nextscale.assets.train import reinforcement, replay, training
 from nextscale.infra.outputs.document import Family, TextSegment
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.faces.settings import Blurring
 from nextscale.jobs.curate.redaction.settings import PHONE_CORRECTION, Redacting
 from nextscale.jobs.curate.texts.settings import CheckingTexts
-from nextscale.jobs.ingest.sources.discover import raw_asset
+from nextscale.jobs.discovery.discover import raw_asset
+from nextscale.jobs.recipe import Recipe
 
 _FACE_CORRECTION = WrongResult("small faces are found in large images")
 _ADDRESS_CORRECTION = WrongResult("e-mail addresses are redacted")

@@ -24,8 +24,8 @@ from nextscale.infra.job import Resources
 from nextscale.infra.outputs.document import Family
 from nextscale.infra.outputs.manifest import Manifest, digest, fingerprint
 from nextscale.jobs.common.fingerprints.places import as_compared
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.vlm.settings import Asked
+from nextscale.jobs.recipe import Recipe
 
 T = TypeVar("T")
 

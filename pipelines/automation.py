@@ -25,8 +25,8 @@ from nextscale.assets.home.project import Project
 from nextscale.assets.namespace import UNPREFIXED, Namespace
 from nextscale.assets.planner.backlog import Backlog, find_backlog
 from nextscale.assets.planner.grouping import grouped
-from nextscale.jobs.common.recipe.nightly_section import Nightly
-from nextscale.jobs.ingest.sources.discover import NoDataYetError
+from nextscale.jobs.discovery.discover import NoDataYetError
+from nextscale.jobs.recipe.nightly_section import Nightly
 from nextscale.pipelines.bring_up_to_date import NAME, run_config
 from nextscale.pipelines.in_op import failing_in_one_line
 

@@ -15,8 +15,8 @@ from nextscale.infra.config.settings import RECIPE_VARIABLE, dagster_home, resol
 from nextscale.infra.config.yaml_model import _read
 from nextscale.infra.files import storage
 from nextscale.infra.plugins.trust import trust
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.includes import find_whole_include, parse_recipe
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.includes import find_whole_include, parse_recipe
 from nextscale.pipelines.workspace.home import Workspace, open_home
 from nextscale.pipelines.workspace.recipes.reading import read_recipe
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.workspace.recipes.drafting import list_shipped_files
 
 ROOT = Path(__file__).parents[1]

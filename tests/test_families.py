@@ -20,11 +20,11 @@ from nextscale.assets.home.forgotten import Forgotten, add_forgotten
 from nextscale.assets.planner.plan import materialize_stale
 from nextscale.infra.families import FAMILIES, FAMILY_SPECS, SOURCE_SPECS, TEXT_ONLY, import_family_module
 from nextscale.infra.outputs.document import format_id
-from nextscale.jobs.common.recipe import Curation
 from nextscale.jobs.curate.behaviour import Behaviour, load_behaviour
 from nextscale.jobs.curate.faces.settings import Blurring
 from nextscale.jobs.curate.redaction.settings import Redacting
 from nextscale.jobs.ingest.sources.settings import Sources
+from nextscale.jobs.recipe import Curation
 from nextscale.pipelines.project import load_recipe
 from tests.shipped_recipes import ALL_FAMILIES
 from tests.unfitted import begin

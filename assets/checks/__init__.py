@@ -46,7 +46,7 @@ from nextscale.jobs.ingest.sources.listings.uncounted_records import (
 from nextscale.jobs.ingest.sources.shards import SHARDS, Shard, read_shards
 
 if TYPE_CHECKING:
-    from nextscale.jobs.common.recipe import Recipe
+    from nextscale.jobs.recipe import Recipe
 
 Row = dict[str, Any]
 

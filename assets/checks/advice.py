@@ -24,7 +24,6 @@ from nextscale.assets.checks import Published, ThresholdCheck
 from nextscale.infra.families import BASE_FAMILY, BUILT_FROM, FAMILIES, SOURCE_SPECS, import_family_module
 from nextscale.infra.words import letters
 from nextscale.jobs.common.media.text_checks.results import REASONS
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.vlm.settings import SUGGESTED_MODEL, Asked
 from nextscale.jobs.curate.glossary import MODEL_HINT
 from nextscale.jobs.curate.pictures.thresholds import with_thresholds
@@ -32,6 +31,7 @@ from nextscale.jobs.curate.rules import Rule
 from nextscale.jobs.curate.texts.findings import REJECTED
 from nextscale.jobs.curate.video.rules import SOURCE_RULES
 from nextscale.jobs.ingest.sources.settings import Listed, Mix
+from nextscale.jobs.recipe import Recipe
 
 
 def _measure_column(column: str, measure: Callable[[str], float]) -> Callable[[pa.Table], list[float]]:

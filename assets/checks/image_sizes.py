@@ -18,7 +18,7 @@ from nextscale.assets.checks import Check, Published, Verdict
 from nextscale.assets.checks.advice import format_change, read_setting
 from nextscale.infra.families import FAMILY_SPECS
 from nextscale.infra.outputs.document import Family
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 from nextscale.model.levels import Level
 
 Sizes = npt.NDArray[np.float64]

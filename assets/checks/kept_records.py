@@ -15,8 +15,8 @@ from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.infra.outputs.splits import REASONS
 from nextscale.infra.system.terminal_text import printable
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.understanding.settings import WriteSettings
+from nextscale.jobs.recipe import Recipe
 
 _MAX_REASONS = 3
 

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from nextscale.assets.checks.advice import advise_on_captions
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.vlm.settings import Asked
-from nextscale.jobs.ingest.sources.discover import raw_outputs
+from nextscale.jobs.discovery.discover import raw_outputs
 from nextscale.jobs.ingest.sources.listings.caption_probe import count_captionless
 from nextscale.jobs.ingest.sources.settings import FolderSource
+from nextscale.jobs.recipe import Recipe
 
 
 def require_captions(recipe: Recipe, home: str) -> None:

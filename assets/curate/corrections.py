@@ -15,13 +15,13 @@ from nextscale.assets.checks.advice import read_setting
 from nextscale.assets.checks.kept_records import KEEPS_RECORDS, NOT_EMPTY
 from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.infra.families import BASE_FAMILY, SOURCE_SPECS, SPECS
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.corrections.follow import MEASURED_BY
 from nextscale.jobs.curate.corrections.log import is_current_edition
 from nextscale.jobs.curate.corrections.settings import CORRECTED_IMAGES, CorrectSettings
 from nextscale.jobs.curate.scores.settings import score_key
 from nextscale.jobs.curate.t2i.settings import TopicSettings
 from nextscale.jobs.ingest.sources.settings import without_fetch
+from nextscale.jobs.recipe import Recipe
 
 _IMAGES = "t2i/captioned"
 

@@ -11,8 +11,8 @@ from dataclasses import replace
 from nextscale.assets.evaluate.benchmarks import GROUP, INTACT
 from nextscale.assets.job_asset import JobAsset, WrongResult
 from nextscale.jobs.benchmarks.decontamination.settings import INDEX, Dataset, IndexSettings
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.scores.settings import score_name
+from nextscale.jobs.recipe import Recipe
 
 
 def with_indexes(recipe: Recipe, curated: list[JobAsset]) -> list[JobAsset]:

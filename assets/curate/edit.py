@@ -41,7 +41,6 @@ from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.manifest import read_table
 from nextscale.jobs.common.formats.tar_reader import CuratedTar
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.vlm.settings import SPEED_ONLY, SourceText, VlmSettings
 from nextscale.jobs.curate.edit.changes import COLUMNS, explain_excess_change
 from nextscale.jobs.curate.edit.rules import RULES
@@ -65,6 +64,7 @@ from nextscale.jobs.ingest.sources.settings import (
     as_names,
     without_fetch,
 )
+from nextscale.jobs.recipe import Recipe
 
 _PAIR_CORRECTION = "several inputs of one edit are read, and so are instructions in sidecars and tables"
 _ALIGNMENT_CORRECTION = (

@@ -10,9 +10,9 @@ from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.assets.tokenize.tokenizer import semantic_assets
 from nextscale.infra.families import SOURCE_SPECS
 from nextscale.infra.job import Resources
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.pictures.settings import AUTO, Embedding, EmbedSettings
 from nextscale.jobs.curate.pictures.thresholds import ENCODER, OWN, thresholds_of, with_thresholds
+from nextscale.jobs.recipe import Recipe
 from nextscale.model.exports.shipped_models import find_shipped
 
 _MARGIN = 0.1

@@ -10,8 +10,8 @@ from nextscale.assets.evaluate.metrics import _lineage
 from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.assets.train.training import GPUS
 from nextscale.infra.job import Resources
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.evaluate.settings import InContextSettings
+from nextscale.jobs.recipe import Recipe
 
 _COMPOSED = "in_context/composed"
 

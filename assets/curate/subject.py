@@ -29,7 +29,6 @@ from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.manifest import read_table
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.vlm.settings import SPEED_ONLY, SourceText
 from nextscale.jobs.curate.pictures.rules import RULES as PICTURE_RULES
 from nextscale.jobs.curate.pictures.settings import EmbedSettings, ScoreSettings
@@ -38,6 +37,7 @@ from nextscale.jobs.curate.scores.settings import bounds_of
 from nextscale.jobs.curate.subject.rules import IN_LARGE_GROUP, RULES
 from nextscale.jobs.curate.subject.settings import CandidateSettings, ConfirmSettings, GroupSettings
 from nextscale.jobs.ingest.sources.settings import Source, without_fetch
+from nextscale.jobs.recipe import Recipe
 
 _NEIGHBOUR_CORRECTION = (
     "pairs are found by nearest neighbours, and less similar views of a subject are kept; for more of them, "

@@ -42,7 +42,6 @@ from nextscale.infra.job import Resources
 from nextscale.infra.outputs.manifest import read_manifest, read_table
 from nextscale.infra.outputs.splits import REASONS, TEST
 from nextscale.infra.words import letters
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.vlm.settings import SPEED_ONLY, fills_captions
 from nextscale.jobs.curate.pictures.rules import RULES
 from nextscale.jobs.curate.pictures.settings import Captions, EmbedSettings, ScoreSettings
@@ -61,6 +60,7 @@ from nextscale.jobs.curate.t2i.settings import (
     TypicalSettings,
 )
 from nextscale.jobs.ingest.sources.settings import Drawn, FolderSource, Source, without_fetch
+from nextscale.jobs.recipe import Recipe
 
 COMPARED = 128
 """The maximum number of evenly spaced images that the semantic duplicate check compares with all others."""

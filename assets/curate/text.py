@@ -26,11 +26,11 @@ from nextscale.assets.ingest.reader_corrections import (
     reader_version_fields,
 )
 from nextscale.assets.job_asset import JobAsset, WrongResult, stage
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.scores.settings import bounds_of
 from nextscale.jobs.curate.text.rules import RULES
 from nextscale.jobs.curate.text.settings import TextFilterSettings, TextMixSettings, TextScoreSettings
 from nextscale.jobs.ingest.sources.settings import MessagesSource
+from nextscale.jobs.recipe import Recipe
 
 _CHAT_CORRECTION = WrongResult(
     "dialogues that have images, videos or sounds, or are labelled as bad, are rejected"

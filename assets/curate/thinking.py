@@ -32,13 +32,13 @@ from nextscale.assets.ingest.reader_corrections import (
     reader_version_fields,
 )
 from nextscale.assets.job_asset import JobAsset, stage
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.vlm.settings import SPEED_ONLY
 from nextscale.jobs.curate.pictures.settings import Filters, ScoreSettings
 from nextscale.jobs.curate.scores.settings import bounds_of
 from nextscale.jobs.curate.thinking.rules import RULES, TEXT_RULES
 from nextscale.jobs.curate.thinking.settings import TripletSettings, WriteSettings
 from nextscale.jobs.ingest.sources.settings import without_fetch
+from nextscale.jobs.recipe import Recipe
 
 
 def assets(recipe: Recipe) -> list[JobAsset]:

@@ -34,7 +34,6 @@ from nextscale.assets.ingest.reader_corrections import (
     reader_version_fields,
 )
 from nextscale.assets.job_asset import JobAsset, WrongResult, stage
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.vlm.settings import SPEED_ONLY
 from nextscale.jobs.curate.scores.settings import bounds_of
 from nextscale.jobs.curate.understanding.rules import RULES
@@ -45,6 +44,7 @@ from nextscale.jobs.curate.understanding.settings import (
     WriteSettings,
 )
 from nextscale.jobs.ingest.sources.settings import LlavaOneVisionSource, TableSource, without_fetch
+from nextscale.jobs.recipe import Recipe
 
 _TABLE_CORRECTION = WrongResult(
     "dialogues with a sound or a bad answer are rejected, and parts with a `value` are read"

@@ -35,7 +35,6 @@ from nextscale.assets.job_asset import JobAsset, WrongResult, stage
 from nextscale.infra.job import Resources
 from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.splits import REASONS, TEST
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.vlm.settings import SPEED_ONLY, Asked
 from nextscale.jobs.curate.scores.settings import bounds_of
 from nextscale.jobs.curate.video.rules import MOTION_RULES, RULES, SOURCE_RULES
@@ -48,6 +47,7 @@ from nextscale.jobs.curate.video.settings import (
     VideoScoreSettings,
 )
 from nextscale.jobs.ingest.sources.settings import VideoSource
+from nextscale.jobs.recipe import Recipe
 
 MANY = 20
 """The minimum number of clips in a drop for a check to warn if all of them are rejected.

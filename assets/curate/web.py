@@ -25,12 +25,12 @@ from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.manifest import read_table
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.pictures.settings import ScoreSettings
 from nextscale.jobs.curate.scores.settings import bounds_of
 from nextscale.jobs.curate.web.rules import RULES
 from nextscale.jobs.curate.web.settings import PageFilterSettings, PageWriteSettings, WebCuration
 from nextscale.jobs.ingest.sources.settings import without_fetch
+from nextscale.jobs.recipe import Recipe
 
 _FIXES = {
     "no_file": "Use a folder that contains the images too, such as the root of the site",

@@ -27,8 +27,8 @@ from nextscale.jobs.benchmarks.settings import (
     PromptSettings,
     ScoreSettings,
 )
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.vlm.settings import SPEED_ONLY
+from nextscale.jobs.recipe import Recipe
 
 GROUP = "benchmarks"
 

@@ -11,8 +11,8 @@ from nextscale.assets.checks import Check, Published, Verdict, no_problems
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.train.training import GPUS
 from nextscale.infra.job import Resources
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.evaluate.settings import EvaluateSettings
+from nextscale.jobs.recipe import Recipe
 
 
 def assets(recipe: Recipe, stage: str) -> list[JobAsset]:

@@ -12,8 +12,8 @@ from nextscale.assets.train.training import GPUS
 from nextscale.infra.families import TEXT_ONLY
 from nextscale.infra.job import Resources
 from nextscale.infra.outputs.manifest import read_manifest
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.evaluate.families.settings import FamilyEvaluation, FamilyEvaluationSettings
+from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.train.settings import HOW_IT_RUNS, MIN_RISE, MIN_RISE_NATS, Stage, TrainSettings
 
 JOB = "nextscale.jobs.evaluate.families.run:run"

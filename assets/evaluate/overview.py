@@ -11,9 +11,9 @@ from nextscale.assets.train.training import GPUS
 from nextscale.infra.families import FAMILIES
 from nextscale.infra.job import Resources
 from nextscale.infra.outputs.manifest import read_manifest
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.evaluate.overview.settings import OVERVIEW, OverviewSettings
 from nextscale.jobs.evaluate.tasks.settings import TASKS
+from nextscale.jobs.recipe import Recipe
 
 
 def assets(recipe: Recipe, tokens: Sequence[JobAsset]) -> list[JobAsset]:

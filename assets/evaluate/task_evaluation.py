@@ -8,9 +8,9 @@ from nextscale.assets.job_asset import JobAsset, WrongResult
 from nextscale.assets.tokenize.tokens import TOKENIZER
 from nextscale.assets.train.training import GPUS
 from nextscale.infra.job import Resources
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.evaluate.tasks.settings import TASKS, TaskEvaluationSettings
 from nextscale.jobs.ingest.sources.settings import ScenesSource
+from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.train.settings import HOW_IT_RUNS, TrainSettings
 
 _STANDARD_ERRORS = 2.0

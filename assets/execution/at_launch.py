@@ -23,7 +23,7 @@ from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import JobSpec
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 
 HELP = (
     "Runtime settings for this run only. Hyperparameters, such as steps and learning rate, are set in the "

@@ -17,9 +17,9 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.manifest import Output, read_manifest, read_table
 from nextscale.jobs.common.fingerprints.pins import apply_pins
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.corrections.settings import CORRECTED_IMAGES
 from nextscale.jobs.evaluate.settings import CAPTIONS
+from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.train.readings import describe_cap, report_readings, size_stage
 from nextscale.jobs.train.settings import Previews
 from nextscale.model.levels import Level

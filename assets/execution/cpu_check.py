@@ -5,7 +5,7 @@ from __future__ import annotations
 from nextscale.assets.execution.cpu_fallback import has_fallen_back
 from nextscale.infra.hardware.gpu_presence import may_have_gpu
 from nextscale.infra.hardware.precision import SLOW_BF16, advise_fp32, cpu_has_bf16
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 
 
 def check_cpu_precision(recipe: Recipe) -> list[str]:

@@ -19,7 +19,7 @@ from nextscale.infra.hardware.machines import find_local_gpu_problems
 from nextscale.infra.job import JobSpec, Resources
 from nextscale.infra.outputs.manifest import Manifest
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 
 _VARIABLE = "CUDA_VISIBLE_DEVICES"
 

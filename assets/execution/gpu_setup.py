@@ -14,8 +14,8 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.hardware.gpu_setup import SetupProblem
 from nextscale.infra.hardware.machines import old_gpu_problem
 from nextscale.infra.hardware.out_of_memory import raise_unless_check_is_off
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.plan.preflight.gpu_use import describe_gpu_use
+from nextscale.jobs.recipe import Recipe
 
 
 def check_gpu_use_of(project: Project, assets: Sequence[JobAsset]) -> list[str]:

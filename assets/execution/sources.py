@@ -24,15 +24,15 @@ from nextscale.infra.families import SOURCE_SPECS
 from nextscale.infra.outputs.document import Family
 from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.infra.system.alive import in_turn
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.scores.settings import score_key
-from nextscale.jobs.ingest.sources.discover import (
+from nextscale.jobs.discovery.discover import (
     discover,
     inventory_of,
     list_metadata_scores,
     raw_asset,
     raw_outputs,
 )
+from nextscale.jobs.recipe import Recipe
 
 _PARTITIONS_PER_CALL = 10_000
 """The maximum number of partitions that are added to Dagster in one call.

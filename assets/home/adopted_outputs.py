@@ -24,11 +24,11 @@ from nextscale.infra.outputs.formats import require_json_format
 from nextscale.infra.outputs.manifest import digest
 from nextscale.jobs.common.fingerprints.baseline import AT_BASELINE
 from nextscale.jobs.common.fingerprints.places import as_compared
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.ingest.sources.discover import raw_asset
+from nextscale.jobs.discovery.discover import raw_asset
 from nextscale.jobs.ingest.sources.places import root_of_part
 from nextscale.jobs.ingest.sources.settings import Source, Sources
 from nextscale.jobs.ingest.sources.shards import read_shards
+from nextscale.jobs.recipe import Recipe
 
 FILE = "recipes/adopted.json"
 _FORMAT = 1

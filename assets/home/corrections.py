@@ -15,8 +15,8 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.families import FAMILIES, Family
 from nextscale.infra.files import storage
 from nextscale.infra.system.alive import in_turn
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.corrections.log import EDITION, FILE, Action, Contents, Kind, Log, Target, read_log
+from nextscale.jobs.recipe import Recipe
 
 MAX_RECORDS = 100_000
 """The maximum number of records in one action. Use a filter for more records."""

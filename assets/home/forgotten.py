@@ -13,7 +13,7 @@ from pydantic import BaseModel, ConfigDict, ValidationError
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.formats import require_json_format
-from nextscale.jobs.common.recipe import Recipe, SampleId
+from nextscale.jobs.recipe import Recipe, SampleId
 
 LIST = "forgotten.json"
 

@@ -18,7 +18,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.formats import require_json_format
 from nextscale.infra.outputs.manifest import digest
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 
 FOLDER = "recipes/frozen"
 FORMAT = 1

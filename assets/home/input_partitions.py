@@ -8,7 +8,7 @@ from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.partitions import FAMILIES, Drops, Partitioning, upstream_partitions
 from nextscale.infra.errors import UserError
 from nextscale.infra.outputs.document import Family
-from nextscale.jobs.ingest.sources.discover import raw_asset
+from nextscale.jobs.discovery.discover import raw_asset
 
 
 class NotReadyError(UserError):

@@ -35,7 +35,7 @@ from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import Family
 from nextscale.infra.outputs.manifest import Manifest, digest, find_manifest, fingerprint
 from nextscale.infra.outputs.splits import REASONS, TEST
-from nextscale.jobs.ingest.sources.discover import is_left_out, raw_asset
+from nextscale.jobs.discovery.discover import is_left_out, raw_asset
 
 if TYPE_CHECKING:
     import dagster as dg

@@ -27,7 +27,7 @@ from nextscale.infra.hardware.machines import describe_hardware
 from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.manifest import Manifest, open_table
 from nextscale.infra.system.metering import Meter
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 
 MAX_READ = 64
 """The number of an asset's newest measurements that are read."""

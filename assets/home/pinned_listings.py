@@ -14,7 +14,7 @@ from nextscale.assets.home.project import Project
 from nextscale.infra.files import storage
 from nextscale.infra.files.caches import read_entry, write_entry
 from nextscale.infra.outputs.document import Family
-from nextscale.jobs.ingest.sources.discover import identify_listing, raw_asset
+from nextscale.jobs.discovery.discover import identify_listing, raw_asset
 
 
 def pin_listings(project: Project) -> Project:

@@ -22,8 +22,8 @@ from nextscale.infra.launching.launch import InProcessLauncher, Launcher, RayJob
 from nextscale.infra.outputs.document import Family
 from nextscale.infra.outputs.manifest import MANIFEST, Manifest, find_manifest
 from nextscale.infra.reporter import Reporter
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.ingest.sources.discover import raw_outputs
+from nextscale.jobs.discovery.discover import raw_outputs
+from nextscale.jobs.recipe import Recipe
 
 Watch = Callable[[str, str | None], Reporter]
 """A function that returns an additional progress reporter, such as a terminal, for an asset and partition."""

@@ -15,7 +15,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.formats import require_json_format
 from nextscale.jobs.benchmarks.settings import Decision, EditCanvas
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 
 REVIEWS = "recipes/reviews.json"
 

@@ -10,8 +10,8 @@ from dataclasses import replace
 
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.project import Project
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.ingest.sources.discover import raw_asset
+from nextscale.jobs.discovery.discover import raw_asset
+from nextscale.jobs.recipe import Recipe
 
 
 def mark_trial_assets(project: Project, home_recipe: Recipe) -> Project:

@@ -15,8 +15,7 @@ from nextscale.infra.files import storage
 from nextscale.infra.job import Resources
 from nextscale.infra.outputs.document import Family
 from nextscale.infra.system.terminal_text import printable
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.ingest.sources.discover import raw_asset
+from nextscale.jobs.discovery.discover import raw_asset
 from nextscale.jobs.ingest.sources.settings import (
     FetchSettings,
     Source,
@@ -24,6 +23,7 @@ from nextscale.jobs.ingest.sources.settings import (
     fetch_limits,
     is_fetched,
 )
+from nextscale.jobs.recipe import Recipe
 
 HASHED = 4
 """The number of downloaded images at the start of a sampled tar whose checksums are verified."""

@@ -12,10 +12,10 @@ from nextscale.assets.lineage.home import LineageOutputs, input_folders
 from nextscale.assets.lineage.match import Among, matching
 from nextscale.assets.lineage.reads import find_reading, list_saved_steps
 from nextscale.infra.files import storage
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.training.checkpoints.files import files_by_step
 from nextscale.jobs.common.training.checkpoints.settings import BEST, steps_in
 from nextscale.jobs.common.training.reporting.run_files import training_of
+from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.reinforce.settings import CAPTIONED, USED_IMAGES
 
 TRAINING = "training/"

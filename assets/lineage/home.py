@@ -11,9 +11,9 @@ from nextscale.assets.lineage.absolute_names import list_absolute_names, make_na
 from nextscale.assets.lineage.match import Condition, Row, matching
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import Family
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.ingest.sources.places import names_of, place_of
 from nextscale.jobs.ingest.sources.settings import Source
+from nextscale.jobs.recipe import Recipe
 
 CATALOGUE = "data/catalogue"
 """The path prefix of the catalogue files in an output. A packing output has several such files."""

@@ -22,8 +22,8 @@ from nextscale.assets.lineage.home import files
 from nextscale.assets.pack.packing import PACKS
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.manifest import find_manifest, read_table
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.training.checkpoints.files import files_by_step, is_finished
+from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.train.pack_shuffle import (
     POSITIONS,
     count_begun_epochs,

@@ -25,7 +25,7 @@ from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import format_id, parse_id
 from nextscale.infra.outputs.manifest import read_table
 from nextscale.infra.outputs.piece_ids import get_curated_id
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 
 
 @dataclass(frozen=True)

@@ -28,10 +28,10 @@ from nextscale.infra.outputs.document import parse_id
 from nextscale.infra.outputs.manifest import read_manifest, read_table
 from nextscale.infra.outputs.piece_ids import shift_ids
 from nextscale.infra.outputs.splits import TEST
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.stage_packs import find_rebalancing, have_equal_packs
 from nextscale.jobs.curate.scores.settings import score_key
 from nextscale.jobs.pack.settings import _COMPOSED, LEFT_OUT, PIECE, USAGE, PackSettings
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.stage_packs import find_rebalancing, have_equal_packs
 
 PACKS, HELD_OUT = "data/packs-", "data/held-out-"
 """The path prefixes of the files with training packs, and of the files with held-out (validation) packs."""

@@ -21,7 +21,7 @@ from nextscale.assets.planner.plan import StageStatus, statuses
 from nextscale.assets.planner.status import FILES_CHANGED
 from nextscale.assets.selection import select
 from nextscale.infra.outputs.manifest import digest
-from nextscale.jobs.ingest.sources.discover import raw_asset
+from nextscale.jobs.discovery.discover import raw_asset
 
 PACKS = "+packs/*"
 """The asset selection for the packs of every stage and all their upstream assets."""

@@ -7,7 +7,7 @@ from functools import partial
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.train.training import FINITE, GPUS, RESUMABLE
 from nextscale.infra.job import Resources
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.tokenize.diffusion.settings import (
     Diffusion,
     DiffusionEvaluationSettings,

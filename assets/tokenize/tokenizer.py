@@ -17,8 +17,8 @@ from nextscale.assets.tokenize.tokenizer_imports import copy_asset, import_asset
 from nextscale.assets.train.training import GPUS, RESUMABLE
 from nextscale.infra.job import Resources
 from nextscale.infra.outputs.manifest import Output, read_manifest
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.vlm.settings import fills_captions
+from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.tokenize.semantic.settings import SemanticSettings
 from nextscale.jobs.tokenize.tokenizer.pretrained_names import brings_semantic_encoder
 from nextscale.jobs.tokenize.tokenizer.settings import (

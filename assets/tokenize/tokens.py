@@ -29,7 +29,7 @@ from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.document import Family
 from nextscale.infra.outputs.manifest import open_table, read_manifest
 from nextscale.jobs.common.formats.tar_reader import iter_documents
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.tokenize.extract.settings import StageUse, TokensSettings, UsedSettings
 
 SCHEDULES = b"nextscale.schedules"

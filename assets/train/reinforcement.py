@@ -15,9 +15,9 @@ from nextscale.assets.train.reward_changes import read_changes
 from nextscale.assets.train.training import GPUS, METRICS, RESUMABLE, STANDARD_ERRORS, list_language_checks
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import Resources
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.vlm.settings import SPEED_ONLY
 from nextscale.jobs.curate.pictures.settings import Embedding
+from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.reinforce.judge_identity import identity
 from nextscale.jobs.reinforce.settings import (
     AT_LAUNCH,

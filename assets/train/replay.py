@@ -9,8 +9,8 @@ from nextscale.assets.checks import CONSERVATION, UNIQUE_IDS
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.train.training import GPUS
 from nextscale.infra.job import Resources
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.generate.replay.settings import ReplaySettings, ReplayTextSettings
+from nextscale.jobs.recipe import Recipe
 
 
 def assets(recipe: Recipe) -> list[JobAsset]:

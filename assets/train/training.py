@@ -17,8 +17,8 @@ from nextscale.assets.checks import Check, Published, Verdict, no_problems
 from nextscale.assets.job_asset import JobAsset
 from nextscale.infra.files import storage
 from nextscale.infra.job import Resources
-from nextscale.jobs.common.recipe import Device, Recipe
 from nextscale.jobs.common.training.checkpoints.settings import BEST
+from nextscale.jobs.recipe import Device, Recipe
 from nextscale.jobs.train.held_out.prose_record import MAX_RISE, PROSE, ProseLoss
 from nextscale.jobs.train.settings import HOW_IT_RUNS, IN_PACKS, TrainSettings
 from nextscale.model.exports.shipped_models import find_shipped

@@ -47,11 +47,11 @@ from nextscale.assets.graph import job_assets
 from nextscale.infra.job import JobSpec, load_job
 from nextscale.infra.outputs.manifest import Output, digest
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.runtime import units
 from nextscale.jobs.common.runtime.unit_worker import Outcome, Unit, run_unit
 from nextscale.jobs.pack.steps import Steps
 from nextscale.jobs.plan.estimate import rates
+from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.tokenize.extract import run as extract
 
 SIZES, MAX_GROWTH = (100_000, 1_000_000), 12

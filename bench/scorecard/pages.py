@@ -38,7 +38,7 @@ from nextscale.jobs.curate.web.documents import build_documents, list_piece_rows
 from nextscale.jobs.curate.web.images import list_kept
 from nextscale.jobs.curate.web.score import SCHEMA, measure_page
 from nextscale.jobs.curate.web.settings import CURATION, PageFilterSettings
-from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources.read import read_pages
 from nextscale.jobs.ingest.sources.settings import PageFolderSource
 

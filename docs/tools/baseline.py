@@ -20,9 +20,9 @@ def format_baseline(root: Path) -> str:
     """Return the text of `baseline.json`, with one line for each class."""
     files = sorted(root.glob("jobs/**/*settings.py"))
     modules = {".".join(["nextscale", *file.relative_to(root).with_suffix("").parts]) for file in files}
-    for module in (*modules, "nextscale.jobs.common.recipe"):
+    for module in (*modules, "nextscale.jobs.recipe"):
         import_module(module)
-    packages = ("nextscale.jobs.common.recipe", "nextscale.infra.config", "nextscale.infra.plugins")
+    packages = ("nextscale.jobs.recipe", "nextscale.infra.config", "nextscale.infra.plugins")
     sections = (
         one for one in list_sections() if one.__module__ in modules or one.__module__.startswith(packages)
     )

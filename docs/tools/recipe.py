@@ -11,8 +11,8 @@ from typing import Any
 import yaml
 
 from docs.tools.markdown import anchor, page, prose, table
-from nextscale.jobs.common.recipe.schema import TAGS, Schema
 from nextscale.jobs.curate.scores.builtin_settings import BUILTINS, PREFIX
+from nextscale.jobs.recipe.schema import TAGS, Schema
 
 INTRODUCTION = """\
 A recipe is the YAML configuration file of a project; the shipped ones are in

@@ -17,7 +17,7 @@ from docs.tools.results import results_pages
 from docs.tools.rules import rules_page
 from docs.tools.sampling_keywords import KEYWORDS_FILE, keywords_source
 from docs.tools.source_kinds import source_kinds_page
-from nextscale.jobs.common.recipe.schema import editor_schema, recipe_schema
+from nextscale.jobs.recipe.schema import editor_schema, recipe_schema
 from nextscale.pipelines.cli.main import app
 
 ROOT = Path(__file__).parents[2]

@@ -11,9 +11,9 @@ from docs.tools.markdown import page
 from nextscale.infra.config.section import Section
 from nextscale.infra.config.yaml_model import _models_in
 from nextscale.infra.families import FAMILIES, import_family_module
-from nextscale.jobs.common.recipe import Curation
 from nextscale.jobs.curate.pictures.rules import RULES as IMAGE_RULES
 from nextscale.jobs.curate.rules import Rule
+from nextscale.jobs.recipe import Curation
 
 INTRODUCTION = """\
 A record is rejected for the first rule that it breaks. A setting's full key is its heading and its name, as

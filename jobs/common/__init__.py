@@ -1,6 +1,6 @@
 """The libraries that all steps of the pipeline share. This package contains no job.
 
-`runtime/` runs work units in parallel, and `formats/`, `media/` and `charts/` read and write files. `recipe/`
-defines the recipe, and `fingerprints/` derives cache keys from it. `models/` loads and exports nextscale
-models, and `encoders/` and `vlm/` run published models.
+`runtime/` runs work units in parallel, and `formats/`, `media/` and `charts/` read and write files.
+`fingerprints/` derives cache keys from settings. `models/` loads and exports nextscale models,
+and `encoders/` and `vlm/` run published models.
 """

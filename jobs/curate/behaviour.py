@@ -18,7 +18,6 @@ from nextscale.jobs.common.formats.curated_tars import Media
 from nextscale.jobs.ingest.sources.settings import Source
 
 if TYPE_CHECKING:
-    from nextscale.jobs.common.recipe import Recipe
     from nextscale.jobs.common.runtime.units import Unit
     from nextscale.jobs.curate.corrections.wanted import WantedRecords
     from nextscale.jobs.curate.originals import ShardRows
@@ -99,9 +98,12 @@ class Behaviour(ABC):
         texts = [one.text if isinstance(one, TextSegment) else None for one in document.segments]
         return {"texts": texts, "images": [next(remaining) if text is None else None for text in texts]}
 
-    def count_images(self, recipe: Recipe, level: str) -> int:
-        """Estimate the images per document for `nextscale plan`, if the family's spec gives no number."""
-        return recipe.levels[level].max_frames
+    def count_images(self, curation: Mapping[str, Any], max_frames: int) -> int:  # noqa: ARG002
+        """Estimate the images per document for `nextscale plan`, if the family's spec gives no number.
+
+        `curation` has each family's section of the recipe, and `max_frames` is the level's limit.
+        """
+        return max_frames
 
 
 def load_behaviour(family: str) -> Behaviour:

@@ -4,7 +4,7 @@ There are six jobs. Read `run.py` first: it samples fixed prompts, and checks th
 truth if that is known. `metrics_job.py` compares generated with real images (Fréchet distance, precision and
 recall, CLIP score, memorisation). `in_context.py` measures editing from example pairs, and `families/`
 evaluates every family on its held-out documents. `tasks/` scores every task of the synthetic scenes, and
-`overview/` shows one result of each family. `model_card.py` summarises the results for an exported model.
+`overview/` shows one result of each family.
 
 A *judge* is a pretrained encoder that embeds images or prompts for the metrics. A *set* is a named group of
 images that gets its own scores, such as the real held-out images, or the images generated from their

@@ -11,7 +11,7 @@ from nextscale.assets.home.incomplete_outputs import is_incomplete
 from nextscale.assets.planner.plan import materialize_stale
 from nextscale.assets.planner.status import FILES_CHANGED
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.models.current import follow_recipe, make_current
 from nextscale.pipelines.workspace.models.resolve import stored_models

@@ -18,7 +18,7 @@ from nextscale.assets.home.project import Project
 from nextscale.assets.planner.status import StageStatus, all_statuses
 from nextscale.infra.errors import StoppedError
 from nextscale.infra.families import BUILT_FROM
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.api.suggested_commands import command
 from nextscale.pipelines.workspace.pending_work import is_finished
 

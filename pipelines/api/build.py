@@ -26,8 +26,8 @@ from nextscale.infra.errors import StoppedError, UserError, one_line
 from nextscale.infra.files.full_disk import DiskFullError
 from nextscale.infra.plugins.trust import renew_trust
 from nextscale.infra.system.terminal_text import printable
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.variants_section import BASELINE
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.variants_section import BASELINE
 from nextscale.pipelines.api.adoption import (
     record_finished_outputs,
 )
@@ -306,7 +306,7 @@ def _start_workers(project: Project, left: Sequence[JobAsset], drops: Drops) -> 
 
     The workers then import their modules while Dagster sets up the run.
     """
-    from nextscale.jobs.ingest.sources.discover import raw_asset
+    from nextscale.jobs.discovery.discover import raw_asset
     from nextscale.jobs.ingest.sources.shards import read_shards
 
     if not left or project.recipe.launcher != "in_process":

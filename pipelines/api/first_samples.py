@@ -13,7 +13,7 @@ from nextscale.assets.planner.plan import StageResult
 from nextscale.assets.selection import select
 from nextscale.infra.families import BASE_FAMILY
 from nextscale.infra.outputs.manifest import Output, read_manifest
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.api.suggested_commands import command, shorten_path
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.recipes.gathering import estimate_source

@@ -13,9 +13,9 @@ from typing import Any
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.merge import flatten
 from nextscale.jobs.ingest.sources.settings import Mix
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.merge import flatten
 from nextscale.pipelines.workspace.home import TRIAL_HOME, Workspace, open_home
 from nextscale.pipelines.workspace.recipes.recipe_changes import to_json
 from nextscale.pipelines.workspace.recipes.variants import apply_changes

@@ -104,7 +104,7 @@ def _copy_export(name: str, out: Path) -> None:
 def _write(out: Path, stored: StoredModel, lora: bool, base: str | None) -> None:
     from nextscale.jobs.common.models.exporting import write_exported
     from nextscale.jobs.common.models.load import tokenizer_config
-    from nextscale.jobs.evaluate.model_card import model_card
+    from nextscale.jobs.model_card import model_card
     from nextscale.jobs.pack.data_cards.markdown import as_markdown
 
     # This import loads torch, which takes seconds.

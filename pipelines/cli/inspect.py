@@ -229,9 +229,9 @@ def _format_doubts(guesses: list[str], unused: list[str]) -> Iterator[str]:
 
 def _suggest_usage(setting: Setting, source: dict[str, Any], seen: Preview) -> tuple[str, str, str | None]:
     """Return a recipe snippet for a source, a command that curates it, and one that trains on it, if any."""
-    from nextscale.jobs.common.recipe.fit_section import JoiningFamily
     from nextscale.jobs.common.vlm.settings import SUGGESTED_MODEL
     from nextscale.jobs.ingest.sources.survey.setting import flow_yaml, set_option
+    from nextscale.jobs.recipe.fit_section import JoiningFamily
 
     curation = dict(SOURCE_SPECS[setting.family].curation_for_preview)
     sections = {"sources": source} | ({"curation": curation} if curation else {})

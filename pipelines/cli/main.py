@@ -234,7 +234,7 @@ class _Stderr(logging.Handler):
 @cache
 def _show_discovery() -> None:
     """Print the log messages of source discovery, which say which files were read and which ignored."""
-    logger = logging.getLogger("nextscale.jobs.ingest.sources.discover")
+    logger = logging.getLogger("nextscale.jobs.discovery.discover")
     logger.setLevel(logging.INFO)
     logger.addHandler(_Stderr())
 

@@ -39,11 +39,11 @@ from nextscale.pipelines.workspace.work_estimate import describe_this_machine, f
 
 if TYPE_CHECKING:
     from nextscale.assets.job_asset import JobAsset
-    from nextscale.jobs.common.recipe import Recipe
     from nextscale.jobs.plan.estimate.gpu_cards import Hardware
     from nextscale.jobs.plan.estimate.hours import Cluster, Estimate
     from nextscale.jobs.plan.estimate.rates import Rates
     from nextscale.jobs.plan.estimate.work import Work
+    from nextscale.jobs.recipe import Recipe
     from nextscale.pipelines.workspace.home import Workspace
 
 CORES_PER_GPU = 12
@@ -275,7 +275,7 @@ def _missing_example_folder(name: str | None, recipe: Recipe) -> str | None:
     Otherwise return None. Any other missing folder may be a typo, so it must remain an error.
     """
     from nextscale.infra.config import safe_yaml
-    from nextscale.jobs.common.recipe.merge import get_value
+    from nextscale.jobs.recipe.merge import get_value
     from nextscale.pipelines.workspace.recipes.drafting import list_shipped_files
 
     folder = getattr(recipe.sources.t2i, "uri", None)

@@ -63,7 +63,7 @@ def recipe(
     - `nextscale recipe -o mine.yaml`
     """
     from nextscale.infra.errors import UserError
-    from nextscale.jobs.common.recipe import Recipe
+    from nextscale.jobs.recipe import Recipe
     from nextscale.pipelines.workspace.recipes.recipe_report import explain_recipe, write_short_recipe
 
     if key and ("/" in key or (os.path.isdir(key) and key.partition(".")[0] not in Recipe.model_fields)):

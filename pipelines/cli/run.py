@@ -28,7 +28,7 @@ if TYPE_CHECKING:
     from collections.abc import Sequence
 
     from nextscale.assets.planner.plan import StageResult
-    from nextscale.jobs.common.recipe import Recipe
+    from nextscale.jobs.recipe import Recipe
     from nextscale.pipelines.api.build import RunResult
     from nextscale.pipelines.workspace.models.comparison import Comparison
 

@@ -15,6 +15,6 @@ def schema() -> None:
 
     - `nextscale schema > recipe.schema.json`: write the file
     """
-    from nextscale.jobs.common.recipe.schema import editor_schema
+    from nextscale.jobs.recipe.schema import editor_schema
 
     print(json.dumps(editor_schema(), indent=1))

@@ -57,7 +57,7 @@ def status(
     """
     from nextscale.assets.home.running_jobs import find_running_jobs
     from nextscale.assets.lineage.returned_records import describe_returned_records
-    from nextscale.jobs.ingest.sources.discover import inventories
+    from nextscale.jobs.discovery.discover import inventories
     from nextscale.pipelines.api.announcements import describe_training_caveats, explain_stale_outputs
     from nextscale.pipelines.cli.formatting.metrics_table import print_metrics, read_metrics
     from nextscale.pipelines.workspace.data.correction_warnings import read_correction_warnings

@@ -9,7 +9,7 @@ from typing import Literal
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import SPECS
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.workspace.data.dataset import find_datasets
 
 Format = Literal["imagefolder", "webdataset", "parquet"]

@@ -19,7 +19,7 @@ from nextscale.infra.files.full_disk import explain_full_disk
 from nextscale.infra.outputs.document import format_id
 from nextscale.infra.reporter import Reporter
 from nextscale.infra.system.terminal_text import printable
-from nextscale.jobs.ingest.sources.listings.changes import changes_of
+from nextscale.jobs.discovery.changes import changes_of
 from nextscale.jobs.pack.data_cards.card import make_card
 from nextscale.jobs.pack.data_cards.contents import Licensed
 from nextscale.jobs.pack.data_cards.licences import publishable_licence

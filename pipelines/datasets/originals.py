@@ -14,12 +14,12 @@ from nextscale.infra.outputs.document import Document, ImageSegment
 from nextscale.infra.outputs.manifest import read_manifest, read_table
 from nextscale.jobs.common.formats.curated_tars import Media
 from nextscale.jobs.common.media.images import decode
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.documents import picture_segment
 from nextscale.jobs.curate.faces.blur import blur_documents
 from nextscale.jobs.curate.t2i.main_subject.columns import CROP, find_crop
 from nextscale.jobs.ingest.sources.settings import Source
 from nextscale.jobs.ingest.sources.shards import Shard, read_shards
+from nextscale.jobs.recipe import Recipe
 
 _COLUMNS = ["sample_id", "source", "status", "shard", "unit", "bytes", "sha256", "format", "width", "height"]
 

@@ -20,12 +20,12 @@ from nextscale.infra.outputs.splits import NEAR_VALIDATION, SPLIT, TEST, TRAIN, 
 from nextscale.infra.reporter import Reporter, SilentReporter
 from nextscale.jobs.common.formats.curated_tars import Media, iter_unit
 from nextscale.jobs.common.media.portable import make_portable
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.behaviour import Row, load_behaviour
 from nextscale.jobs.curate.corrections.settings import captioned_folders
 from nextscale.jobs.curate.scores.licence_settings import COLUMN, UNKNOWN
 from nextscale.jobs.curate.scores.licences import Unlicensed, join_licences, values_of
 from nextscale.jobs.curate.split_copies import find_split_copies
+from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.datasets.choices import Images
 from nextscale.pipelines.datasets.fallback_captions import FallbackCaptions
 from nextscale.pipelines.datasets.originals import CroppedImages

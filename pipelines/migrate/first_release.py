@@ -23,8 +23,8 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import Family
 from nextscale.infra.outputs.manifest import digest, find_manifest, fingerprint
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.ingest.sources.discover import raw_asset
+from nextscale.jobs.discovery.discover import raw_asset
+from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.migrate.first_settings import Values, settings_of, source_of, version_of
 from nextscale.pipelines.migrate.stored_recipes import list_weights, locate_weights
 

@@ -10,8 +10,8 @@ from typing import Any
 import yaml
 
 from nextscale.jobs.common.fingerprints.baseline import Defaults
-from nextscale.jobs.common.recipe import FORMAT
-from nextscale.jobs.common.recipe.implied import Values, is_mixed, list_optional_sources, with_default
+from nextscale.jobs.recipe import FORMAT
+from nextscale.jobs.recipe.implied import Values, is_mixed, list_optional_sources, with_default
 
 _FORMAT_2: Defaults = {
     "Inference": {"fast_kernels": None},

@@ -34,9 +34,9 @@ from nextscale.infra.files import storage
 from nextscale.jobs.common.fingerprints.baseline import Defaults, KeptDefaults
 from nextscale.jobs.common.fingerprints.named_models import named_models
 from nextscale.jobs.common.fingerprints.places import BUILTIN, is_own_path, map_places
-from nextscale.jobs.common.recipe import FORMAT, Recipe
-from nextscale.jobs.common.recipe.implied import Values, has_only_scenes
-from nextscale.jobs.common.recipe.includes import list_shipped_files
+from nextscale.jobs.recipe import FORMAT, Recipe
+from nextscale.jobs.recipe.implied import Values, has_only_scenes
+from nextscale.jobs.recipe.includes import list_shipped_files
 from nextscale.model.exports.shipped_models import find_shipped
 from nextscale.pipelines.migrate.recipe_formats import convert_recipe
 

@@ -31,12 +31,12 @@ from nextscale.assets.partitions import SEPARATOR
 from nextscale.infra.config.yaml_model import _set
 from nextscale.infra.files import storage
 from nextscale.jobs.common.fingerprints.baseline import AT_BASELINE, BASELINE, Defaults
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.defaults import find_section
-from nextscale.jobs.common.recipe.includes import parse_with_includes
-from nextscale.jobs.common.recipe.merge import Layer, Values, get_value, is_same_value, make_settings, merge
 from nextscale.jobs.curate.scores.builtin_settings import Limits, builtin_of
 from nextscale.jobs.curate.scores.settings import Score
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.defaults import find_section
+from nextscale.jobs.recipe.includes import parse_with_includes
+from nextscale.jobs.recipe.merge import Layer, Values, get_value, is_same_value, make_settings, merge
 
 
 @dataclass(frozen=True)

@@ -42,7 +42,7 @@ from nextscale.infra.plugins.settings import Plugin, map_plugins, plugins_in
 from nextscale.infra.plugins.trust import is_trusted, trust
 from nextscale.infra.system.alive import in_turn
 from nextscale.jobs.common.fingerprints.baseline import AT_BASELINE
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.migrate.home import migrate_home
 
 if TYPE_CHECKING:

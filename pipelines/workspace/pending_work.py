@@ -9,7 +9,7 @@ from nextscale.assets.home.incomplete_outputs import is_incomplete
 from nextscale.assets.home.project import Project
 from nextscale.assets.planner.status import StageStatus
 from nextscale.assets.selection import select
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.workspace.home import Workspace
 
 

@@ -18,7 +18,7 @@ from nextscale.assets.planner.grouping import stage_of
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.formats import require_json_format
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 
 Adoption = Literal["at_start", "on_success", "never"]
 

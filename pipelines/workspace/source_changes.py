@@ -8,8 +8,8 @@ from nextscale.assets.planner.status import StageStatus
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.system.terminal_text import printable
-from nextscale.jobs.ingest.sources.discover import inventory_of, raw_asset
-from nextscale.jobs.ingest.sources.listings.changes import changes_of
+from nextscale.jobs.discovery.changes import changes_of
+from nextscale.jobs.discovery.discover import inventory_of, raw_asset
 from nextscale.jobs.ingest.sources.places import roots
 from nextscale.pipelines.workspace.home import Workspace
 

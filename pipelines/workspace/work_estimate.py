@@ -12,11 +12,11 @@ from nextscale.infra.errors import UserError
 if TYPE_CHECKING:
     from nextscale.assets.job_asset import JobAsset
     from nextscale.infra.families import Family
-    from nextscale.jobs.common.recipe import Recipe
     from nextscale.jobs.plan.estimate.hours import Cluster
     from nextscale.jobs.plan.estimate.rates import Observed, Rates
     from nextscale.jobs.plan.estimate.settings import Records
     from nextscale.jobs.plan.estimate.work import Work
+    from nextscale.jobs.recipe import Recipe
     from nextscale.pipelines.workspace.home import Workspace
 
 _CORES_PER_MACHINE = 96

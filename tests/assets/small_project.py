@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from tests.shipped_recipes import ALL_FAMILIES
 
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.project import load_recipe
 
 SIZES = [

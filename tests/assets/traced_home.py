@@ -29,10 +29,10 @@ from nextscale.infra.files.storage import publish_bytes, sha256
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output
 from nextscale.jobs.common.encoders.encoder import TrainedOn
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources.read import read_pictures
 from nextscale.jobs.ingest.sources.settings import FolderSource, SceneAlbumsSource
+from nextscale.jobs.recipe import Recipe
 from nextscale.model.exports.text_loading import load_text
 from nextscale.model.semantic import CONTEXT, new_semantic_encoder, save_semantic_encoder
 from nextscale.model.tokenizer import TokenizerConfig

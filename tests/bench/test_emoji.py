@@ -13,7 +13,7 @@ from tests.unfitted import draft
 
 from bench.data import emoji_data, emoji_scenes, emoji_text, emoji_things
 from nextscale.infra.errors import UserError
-from nextscale.jobs.evaluate.model_card import model_card
+from nextscale.jobs.model_card import model_card
 from nextscale.model.exports.exported import unknown_words
 from nextscale.model.exports.folders import find_weights
 from nextscale.model.exports.resolve import exported_with

@@ -20,8 +20,8 @@ from typer.exceptions import TyperException
 
 import nextscale
 from nextscale.infra.config.yaml_model import _models_in
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.includes import list_shipped_files
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.includes import list_shipped_files
 from nextscale.pipelines.cli.main import app
 from nextscale.pipelines.workspace.recipes.reading import read_recipe
 

@@ -14,9 +14,9 @@ from docs.tools.reference import ROOT, generated
 from nextscale.infra.config.section import Section, default_to_json
 from nextscale.infra.config.yaml_model import _models_in
 from nextscale.jobs.common.fingerprints.baseline import AT_BASELINE
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.schema import TAGS, recipe_schema
 from nextscale.jobs.curate.scores.builtin_settings import BUILTINS
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.schema import TAGS, recipe_schema
 
 SCHEMA = json.loads((ROOT / "pipelines/recipes/recipe.schema.json").read_text())
 PAGE = (ROOT / "docs/reference/recipe.md").read_text(encoding="utf-8")

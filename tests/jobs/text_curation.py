@@ -19,8 +19,8 @@ from nextscale.jobs.curate.text.settings import (
     TextMixSettings,
     TextScoreSettings,
 )
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources import TextRecord
-from nextscale.jobs.ingest.sources.discover import list_shards
 from nextscale.jobs.ingest.sources.settings import Source, TextJsonlSource
 from nextscale.jobs.ingest.sources.shards import Shard, publish_shards
 

@@ -6,7 +6,7 @@ import random
 import numpy as np
 from PIL import Image
 
-from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources.read import read_pages
 from nextscale.jobs.ingest.sources.settings import PageFolderSource
 

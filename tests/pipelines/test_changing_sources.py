@@ -83,7 +83,7 @@ def test_a_command_finishes_although_files_and_drops_arrive(inbox: Path, tmp_pat
     home = tmp_path / "home"
     (tmp_path / "arrive.py").write_text(
         "import shutil, nextscale\n"
-        "from nextscale.jobs.ingest.sources.discover import discover\n"
+        "from nextscale.jobs.discovery.discover import discover\n"
         "from nextscale.pipelines.workspace.home import resume\n"
         "def score(texts):\n"
         f"    shutil.copytree({str(tmp_path / 'more')!r}, {str(inbox)!r}, dirs_exist_ok=True)\n"

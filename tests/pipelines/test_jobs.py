@@ -13,7 +13,7 @@ from nextscale.assets.graph import job_assets
 from nextscale.assets.home.project import Project
 from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.planner.grouping import grouped
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.build_definitions import build_definitions
 from nextscale.pipelines.project import load_recipe
 

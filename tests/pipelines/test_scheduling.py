@@ -46,7 +46,7 @@ from nextscale.assets.home.project import Project
 from nextscale.assets.planner.backlog import PACKS, find_backlog
 from nextscale.assets.planner.plan import materialize_stale, statuses
 from nextscale.infra.config.settings import prepare_dagster_home
-from nextscale.jobs.ingest.sources.listings.changes import changes_of
+from nextscale.jobs.discovery.changes import changes_of
 from nextscale.pipelines.automation import ASKED
 from nextscale.pipelines.definitions import build_definitions
 from nextscale.pipelines.project import load_recipe

@@ -31,8 +31,8 @@ from tests.shipped_recipes import list_required_settings
 
 import nextscale
 from nextscale.assets.home.project import Project
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.generate.serve.deployment import Replica
+from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.cli.main import app as command_line
 from nextscale.pipelines.definitions import build_definitions
 from nextscale.pipelines.pages.app import create_app, open_site

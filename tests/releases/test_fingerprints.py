@@ -23,8 +23,8 @@ from nextscale.infra.config.section import Section
 from nextscale.infra.outputs.manifest import fingerprint
 from nextscale.jobs.common.fingerprints.baseline import FINGERPRINTED
 from nextscale.jobs.common.fingerprints.places import as_compared
-from nextscale.jobs.common.recipe.merge import Setting
 from nextscale.jobs.pack.settings import Packing
+from nextscale.jobs.recipe.merge import Setting
 from nextscale.pipelines.migrate.first_release import BEFORE_IT, LATER_STAGE
 from nextscale.pipelines.migrate.first_settings import settings_of, version_of
 from nextscale.pipelines.migrate.stored_recipes import _LAST_DEFAULTS

@@ -14,7 +14,7 @@ from tests.releases import interface
 from tests.releases.interface import find_breaks, list_upgrade_names
 
 import nextscale
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.cli.main import app
 from nextscale.pipelines.workspace.recipes.drafting import list_shipped_files
 

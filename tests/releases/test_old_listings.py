@@ -20,9 +20,9 @@ from nextscale.assets.job_asset import JobAsset
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.formats import NewerFormatError
-from nextscale.jobs.ingest.sources import discover as discovery
-from nextscale.jobs.ingest.sources.discover import discover, raw_outputs
-from nextscale.jobs.ingest.sources.listings.changes import changes_of
+from nextscale.jobs.discovery import discover as discovery
+from nextscale.jobs.discovery.changes import changes_of
+from nextscale.jobs.discovery.discover import discover, raw_outputs
 from nextscale.jobs.ingest.sources.pages.image_paths import ImageFinder
 from nextscale.jobs.ingest.sources.published import llava_json
 from nextscale.jobs.ingest.sources.readers import pairs

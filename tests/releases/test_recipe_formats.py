@@ -10,7 +10,7 @@ from tests.unfitted import draft
 
 import nextscale
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.project import load_recipe
 
 OLD = Path(__file__).with_name("recipes-0.1.0")

@@ -19,7 +19,7 @@ from tests.releases.resolved_recipes import (
 import nextscale
 from nextscale.infra.errors import UserError
 from nextscale.jobs.common.fingerprints.baseline import AT_BASELINE
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.workspace.recipes.recipe_changes import list_changes
 
 pytestmark = [pytest.mark.integration, pytest.mark.core]

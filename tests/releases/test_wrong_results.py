@@ -19,7 +19,7 @@ from nextscale.assets.job_asset import WrongResult
 from nextscale.assets.train import training
 from nextscale.infra.errors import UserError
 from nextscale.infra.outputs.manifest import read_manifest
-from nextscale.jobs.common import recipe as recipe_module
+from nextscale.jobs import recipe as recipe_module
 from nextscale.jobs.ingest.sources.selection import listed
 from nextscale.pipelines.workspace.home import resume
 from nextscale.pipelines.workspace.recipes import drafting

@@ -19,9 +19,9 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.formats import require_json_format
 from nextscale.jobs.common.fingerprints.baseline import Defaults
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.fit_section import RecipeChoice
-from nextscale.jobs.common.recipe.merge import Setting
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.fit_section import RecipeChoice
+from nextscale.jobs.recipe.merge import Setting
 
 FILE = "recipes/layers.json"
 FORMAT = 4

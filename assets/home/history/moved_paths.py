@@ -10,7 +10,7 @@ from typing import Any
 from nextscale.infra.files import storage
 from nextscale.infra.plugins.settings import map_plugins
 from nextscale.jobs.common.fingerprints.places import map_places
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 
 
 def follow_move(recipe: Recipe, then: str, now: str) -> Recipe:

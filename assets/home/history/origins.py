@@ -25,7 +25,7 @@ from nextscale.infra.files import storage
 from nextscale.infra.outputs.formats import require_json_format
 from nextscale.infra.plugins.settings import plugins_in
 from nextscale.jobs.common.fingerprints.pins import ORIGINS
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 
 FORMAT = 1
 

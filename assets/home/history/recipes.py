@@ -18,7 +18,7 @@ from nextscale.infra.files import storage
 from nextscale.infra.outputs.formats import NewerFormatError, require_format
 from nextscale.infra.outputs.manifest import digest
 from nextscale.jobs.common.fingerprints.baseline import AT_BASELINE, omit_baseline
-from nextscale.jobs.common.recipe import FORMAT, Recipe
+from nextscale.jobs.recipe import FORMAT, Recipe
 
 CURRENT = "recipes/current.yaml"
 HISTORY = "recipes/history"

@@ -21,7 +21,7 @@ from nextscale.assets.selection import select
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.manifest import digest
-from nextscale.jobs.ingest.sources.discover import CORRECTS
+from nextscale.jobs.discovery.discover import CORRECTS
 from nextscale.jobs.ingest.sources.shards import read_shards, without_versions
 
 

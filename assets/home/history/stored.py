@@ -22,7 +22,7 @@ from nextscale.assets.job_asset import JobAsset, stage
 from nextscale.assets.partitions import SEPARATOR
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.manifest import INPUTS, MANIFEST, DamagedManifestError
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 
 AREAS = ("curated", "tokens", "packs", removed_packs.AREA, "checkpoints", "evals")
 

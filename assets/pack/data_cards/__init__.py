@@ -17,11 +17,11 @@ from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.pack.data_cards.publishable import describe_plugin, describe_source, public_settings
 from nextscale.infra.families import SOURCE_SPECS
 from nextscale.infra.outputs.manifest import read_manifest
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.redaction.settings import Redaction
 from nextscale.jobs.curate.scores.settings import Score, score_key
 from nextscale.jobs.ingest.sources.settings import PACE, Mix, fetch_of
 from nextscale.jobs.pack.data_cards.settings import CardSettings, Filter, SourcePart, Step
+from nextscale.jobs.recipe import Recipe
 
 Assets = Mapping[str, JobAsset]
 

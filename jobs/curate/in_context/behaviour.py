@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
 
 import pyarrow as pa
 
@@ -10,7 +11,6 @@ from nextscale.jobs.curate.behaviour import Behaviour, Documents
 from nextscale.jobs.ingest.sources.settings import Source
 
 if TYPE_CHECKING:
-    from nextscale.jobs.common.recipe import Recipe
     from nextscale.jobs.curate.originals import ShardRows
 
 
@@ -23,9 +23,9 @@ class InContextBehaviour(Behaviour):
         """Yield nothing, because the family has no source to read records from."""
         return iter(())
 
-    def count_images(self, recipe: Recipe, level: str) -> int:
+    def count_images(self, curation: Mapping[str, Any], max_frames: int) -> int:
         """Return the number of images in the examples and the query together."""
-        edit = recipe.curation.edit
+        edit = curation["edit"]
         return 2 * (edit.in_context.examples + 1) if edit and edit.in_context else 1
 
 

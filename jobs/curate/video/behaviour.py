@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Mapping
+from typing import TYPE_CHECKING, Any
 
 from nextscale.jobs.curate.behaviour import Behaviour, Documents
 from nextscale.jobs.ingest.sources.settings import Source
 
 if TYPE_CHECKING:
-    from nextscale.jobs.common.recipe import Recipe
     from nextscale.jobs.curate.originals import ShardRows
 
 
@@ -21,9 +21,9 @@ class VideoBehaviour(Behaviour):
 
         return build_clips(batch, source, forgotten)
 
-    def count_images(self, recipe: Recipe, level: str) -> int:
+    def count_images(self, curation: Mapping[str, Any], max_frames: int) -> int:
         """Return the largest number of frames that both the level and the curation allow."""
-        return min(recipe.levels[level].max_frames, recipe.curation.video.max_frames)
+        return min(max_frames, int(curation["video"].max_frames))
 
 
 BEHAVIOUR = VideoBehaviour()

@@ -2,16 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import TYPE_CHECKING, Any
 
 from nextscale.infra.outputs.document import format_id
 from nextscale.jobs.curate.behaviour import Behaviour, Documents, Row
-from nextscale.jobs.curate.web.settings import WebCuration
 from nextscale.jobs.ingest.sources.settings import Source
 
 if TYPE_CHECKING:
-    from nextscale.jobs.common.recipe import Recipe
     from nextscale.jobs.common.runtime.units import Unit
     from nextscale.jobs.curate.corrections.wanted import WantedRecords
     from nextscale.jobs.curate.originals import ShardRows
@@ -46,11 +44,9 @@ class WebBehaviour(Behaviour):
             rows += [piece for piece in pieces if piece["pictures"]] or pieces
         return wanted.plan_units(rows)
 
-    def count_images(self, recipe: Recipe, level: str) -> int:
+    def count_images(self, curation: Mapping[str, Any], max_frames: int) -> int:
         """Return the largest number of images that both the level and the curation allow."""
-        return min(
-            recipe.levels[level].max_frames, recipe.curation.get_section(WebCuration).documents.max_images
-        )
+        return min(max_frames, int(curation["web"].documents.max_images))
 
 
 BEHAVIOUR = WebBehaviour()

@@ -2,7 +2,7 @@
 
 Read `read.py` first, through which all other code gets its records. It chooses the *reader* module for each
 kind of source in `settings.py`, which gives *drafts* (`drafts.py`). `record_table.py` stores these, and
-`media.py` loads their images and videos. Then read `discover.py`, which lists the sources of a recipe. The
+`media.py` loads their images and videos. `jobs/discovery/` lists the sources of a recipe. The
 subpackages are these:
 
 - `readers`, `mapped` and `published` read general formats, tables of any schema, and single datasets.

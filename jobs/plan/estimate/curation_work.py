@@ -5,13 +5,13 @@ from __future__ import annotations
 from dataclasses import replace
 
 from nextscale.infra.families import SOURCE_SPECS
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.runtime.array_steps import UNIT_ROWS
 from nextscale.jobs.common.vlm.settings import Asked, OpenAiEndpoint
 from nextscale.jobs.curate.sharing import SMALL_DATASET_BYTES
 from nextscale.jobs.plan.estimate.rates import Amounts, Rates
 from nextscale.jobs.plan.estimate.settings import Records
 from nextscale.jobs.plan.estimate.steps import Step, Work
+from nextscale.jobs.recipe import Recipe
 
 CAPTION, FILTER, DEDUPLICATE = "curate.t2i.caption", "curate.t2i.filter", "curate.t2i.deduplicate"
 _QUESTIONS = "curate.understanding.write"

@@ -6,7 +6,7 @@ import re
 from typing import Any
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 from nextscale.model.exports.text_loading import load_text
 from nextscale.model.hub import PIN
 from nextscale.model.text import BUILTIN, TextTokenizer

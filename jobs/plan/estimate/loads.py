@@ -12,9 +12,9 @@ from pydantic import BaseModel
 
 from nextscale.infra.config.section import Section
 from nextscale.infra.hardware.precision import choose_precision
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.plan.estimate.gpu_cards import Hardware
 from nextscale.jobs.plan.estimate.network_sizes import shapes_of, tokenizer_shapes
+from nextscale.jobs.recipe import Recipe
 from nextscale.model.levels import Level
 from nextscale.model.memory import GIB
 from nextscale.model.scales import ScaleSchedule

@@ -14,11 +14,11 @@ from pydantic import BaseModel
 from pydantic_core import to_jsonable_python
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.plan.estimate.gpu_cards import Hardware
 from nextscale.jobs.plan.estimate.inference_loads import inference_loads
 from nextscale.jobs.plan.estimate.loads import USABLE, Changes, Load, Need, Setup
 from nextscale.jobs.plan.estimate.training_loads import training_loads
+from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.train.settings import HOW_IT_RUNS
 
 S = TypeVar("S", bound=BaseModel)

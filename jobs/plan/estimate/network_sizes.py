@@ -9,8 +9,8 @@ from dataclasses import replace
 from typing import Literal
 
 from nextscale.jobs.common.models.load import transformer_config
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.plan.estimate.known_backbones import known_backbone, strip_commit
+from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.tokenize.tokenizer.pretrained import config_of
 from nextscale.model.exports.text_loading import load_text
 from nextscale.model.text import BUILTIN

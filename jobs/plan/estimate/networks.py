@@ -25,10 +25,10 @@ from nextscale.infra.hardware.machines import describe_hardware
 from nextscale.infra.outputs.manifest import digest
 from nextscale.jobs.common.media.tensors import computing_on
 from nextscale.jobs.common.models.load import preset_config
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.runtime.batch_runner import ON_CPU, Runner
 from nextscale.jobs.plan.estimate.activations import Learner, count_parameters
 from nextscale.jobs.plan.estimate.training_memory import count_transformer_parameters
+from nextscale.jobs.recipe import Recipe
 from nextscale.model.diffusion.settings import BackboneSettings
 from nextscale.model.encoder_config import read_encoder_config
 from nextscale.model.exports.text_loading import load_text

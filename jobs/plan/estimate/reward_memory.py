@@ -7,9 +7,9 @@ from contextlib import suppress
 import transformers
 
 from nextscale.jobs.common.models.load import published_folder
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.plan.estimate.activations import count_parameters
 from nextscale.jobs.plan.estimate.networks import semantic_step
+from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.reinforce.settings import (
     ClipReward,
     EncoderReward,

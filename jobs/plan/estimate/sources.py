@@ -18,7 +18,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.families import BASE_FAMILY
 from nextscale.infra.outputs.document import Family
 from nextscale.jobs.common.media.images import DecodeError, decode_reduced, shorter_side
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.discovery.discover import find_shards, list_shards
 from nextscale.jobs.ingest.sources import (
     AnyRecord,
     DialogueRecord,
@@ -27,11 +27,11 @@ from nextscale.jobs.ingest.sources import (
     list_images,
     read,
 )
-from nextscale.jobs.ingest.sources.discover import find_shards, list_shards
 from nextscale.jobs.ingest.sources.settings import FolderSource, Source, _plugins_of, fetch_of, part_of
 from nextscale.jobs.ingest.sources.shards import Shard
 from nextscale.jobs.plan.estimate.known_backbones import load_counting_tokenizer
 from nextscale.jobs.plan.estimate.settings import Records
+from nextscale.jobs.recipe import Recipe
 
 if TYPE_CHECKING:
     from nextscale.model.text import TextTokenizer

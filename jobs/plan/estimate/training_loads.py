@@ -10,7 +10,6 @@ import torch
 from pydantic import BaseModel
 
 from nextscale.jobs.common.models.resolve import find_export
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.training.optimizers.settings import OPTIMIZERS
 from nextscale.jobs.common.training.precision import PADDED_TO
 from nextscale.jobs.plan.estimate import activations
@@ -30,6 +29,7 @@ from nextscale.jobs.plan.estimate.training_memory import (
     TransformerTraining,
     count_transformer_parameters,
 )
+from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.reinforce.settings import Reinforcement, ReinforceSettings, SceneEdits
 from nextscale.jobs.tokenize.diffusion.settings import DiffusionSettings, DiffusionStage
 from nextscale.jobs.tokenize.semantic.settings import SemanticEncoder, SemanticSettings

@@ -21,14 +21,12 @@ from nextscale.jobs.benchmarks.editcanvas.tasks import CATEGORIES
 from nextscale.jobs.benchmarks.settings import EditCanvas, LmmsEval, PluginBenchmark
 from nextscale.jobs.benchmarks.suite import load_suite
 from nextscale.jobs.common.models.small_decoder import find_small_decoder
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.stage_packs import find_rebalancing
 from nextscale.jobs.common.runtime.batch_runner import Runner
 from nextscale.jobs.common.training.checkpoints.writing import KEPT
 from nextscale.jobs.curate.behaviour import load_behaviour
+from nextscale.jobs.discovery.discover import raw_asset
 from nextscale.jobs.evaluate.settings import CAPTIONS, ENCODER, FID, LEAST_IMAGES, TEXT_ENCODER
 from nextscale.jobs.generate.replay.settings import TEXTS_PER_UNIT
-from nextscale.jobs.ingest.sources.discover import raw_asset
 from nextscale.jobs.pack.mixture import cap_tokens, choose_tokens, describe_usage
 from nextscale.jobs.pack.plan import WINDOW_DOCUMENTS
 from nextscale.jobs.pack.settings import CAPPED, USAGE
@@ -56,6 +54,8 @@ from nextscale.jobs.plan.estimate.steps import Step as Step
 from nextscale.jobs.plan.estimate.steps import Work as Work
 from nextscale.jobs.plan.estimate.token_bytes import count_document_bytes, count_latent_bytes
 from nextscale.jobs.plan.estimate.training_loads import describe_learner
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.stage_packs import find_rebalancing
 from nextscale.jobs.reinforce.settings import CuratedCaptions, EncoderReward, LikenessReward, Reinforcement
 from nextscale.jobs.sample_data.scenes.prompts import fixed_prompts
 from nextscale.jobs.tokenize.diffusion.settings import UPSCALE, StageName
@@ -666,7 +666,8 @@ class _Flow:
     def _pictures(self, family: str, level: str) -> int:
         """Return the typical number of images in a family's document at a level."""
         if SPECS[family].images is None:
-            return load_behaviour(family).count_images(self._recipe, level)
+            most = self._recipe.levels[level].max_frames
+            return load_behaviour(family).count_images(dict(self._recipe.curation), most)
         return PICTURES.get(family, 1)
 
     def _length(self, family: str, level: str) -> int:

@@ -12,13 +12,13 @@ from pydantic import BaseModel
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.notices import Notice, warn
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.vlm.settings import TransformersModel
 from nextscale.jobs.curate.pictures.settings import EmbedSettings
 from nextscale.jobs.curate.t2i.settings import LocateSettings, TopicSettings
 from nextscale.jobs.curate.video.settings import RaftFlow, TrackSettings
 from nextscale.jobs.generate.replay.settings import ReplaySettings
 from nextscale.jobs.plan.preflight.filters import filter_checks
+from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.reinforce.settings import CompareSettings, EncoderReward, ObjectsReward, ReinforceSettings
 from nextscale.jobs.tokenize.diffusion.settings import DiffusionSettings
 from nextscale.jobs.tokenize.tokenizer.pretrained_names import ImportSettings
@@ -59,7 +59,7 @@ def fit_checks(
 def _recipe_checks(recipe: Recipe, keys: Collection[str], was_trained: bool) -> Iterator[Check]:
     areas = {key.partition("/")[0] for key in keys}
     if "packs" in areas or "tokenizer/pixel" in keys or "tokenizer/joint" in keys:
-        from nextscale.jobs.tokenize.tokenizer.check import check_tokenizer
+        from nextscale.jobs.plan.preflight.tokenizer_checks import check_tokenizer
 
         yield partial(check_tokenizer, recipe)
     if areas & {"packs", "training"}:
@@ -88,7 +88,7 @@ def _job_checks(recipe: Recipe, settings: BaseModel, runs_here: bool) -> Iterato
     if isinstance(settings, CodebookSettings):
         yield partial(_check_codebook, recipe, settings)
     if isinstance(settings, EmbedSettings | TopicSettings) and _is_published(settings):
-        from nextscale.jobs.tokenize.semantic.check import check_encoder
+        from nextscale.jobs.plan.preflight.encoder_checks import check_encoder
 
         yield partial(check_encoder, recipe, settings)
     if isinstance(settings, LocateSettings):

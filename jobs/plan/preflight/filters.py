@@ -9,13 +9,13 @@ from pydantic import BaseModel
 
 from nextscale.infra.families import TEXT_ONLY
 from nextscale.infra.notices import Notice, warn
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.faces.detect import detector
 from nextscale.jobs.curate.faces.settings import Blurring
 from nextscale.jobs.curate.scores.builtin_settings import Hashes, Licences, _Classifier
 from nextscale.jobs.curate.scores.settings import PerRecordSettings, score_name
 from nextscale.jobs.ingest.fetch.block_list import BlockList
 from nextscale.jobs.ingest.sources.settings import FetchSettings, Mix, fetch_of
+from nextscale.jobs.recipe import Recipe
 
 
 def filter_checks(

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Iterator
 from dataclasses import dataclass
 
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.batch_split import count_actor_gpus, split_batch
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.batch_split import count_actor_gpus, split_batch
 from nextscale.jobs.reinforce.settings import TRAINING as RL_TRAINING
 
 _TOKENIZER_TRAININGS = ("tokenizer/pixel", "tokenizer/joint", "tokenizer/decoder")

@@ -8,9 +8,9 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.hardware.out_of_memory import raise_unless_check_is_off
 from nextscale.infra.notices import Notice, warn
 from nextscale.jobs.common.models.settings import LANGUAGE_MODELS
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.plan.estimate.activations import count_parameters
 from nextscale.jobs.plan.estimate.network_sizes import shapes_of
+from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.train.held_out.prose import starts_from_language_model
 from nextscale.jobs.train.held_out.prose_record import MAX_LEARNING_RATE
 from nextscale.model.meta_init import init_on_meta

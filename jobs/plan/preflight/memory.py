@@ -14,8 +14,8 @@ from pydantic import BaseModel
 from nextscale.infra.errors import UserError
 from nextscale.infra.hardware.machines import Machine
 from nextscale.infra.hardware.out_of_memory import raise_unless_check_is_off
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.plan.estimate.gpu_cards import H100, Hardware, parse_card, weakest_card
+from nextscale.jobs.recipe import Recipe
 from nextscale.model.exports.shipped_models import find_shipped
 
 CARD_VARIABLE = "NEXTSCALE_CARD"

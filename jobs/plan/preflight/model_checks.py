@@ -20,10 +20,10 @@ from nextscale.jobs.common.fingerprints.pins import (
     replace_unserved_pins,
 )
 from nextscale.jobs.common.models.settings import LANGUAGE_MODELS
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.evaluate.settings import MetricsSettings
 from nextscale.jobs.plan.preflight.architecture_checks import fit_checks
 from nextscale.jobs.plan.preflight.benchmarks import require_benchmarks, retired_models
+from nextscale.jobs.recipe import Recipe
 from nextscale.model.exports.shipped_models import find_shipped
 from nextscale.model.hub import PIN, UnavailableError, UnreachableError, count_missing_bytes, download_command
 

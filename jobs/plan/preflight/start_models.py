@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.notices import Notice, warn
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.tokenize.tokenizer.pretrained import _blame_pretrained, _source, config_of
 from nextscale.jobs.tokenize.tokenizer.pretrained_names import part_name
 from nextscale.jobs.train.base_model import Base, base_of, find_base

@@ -9,7 +9,7 @@ from nextscale.infra.notices import Notice, warn
 from nextscale.jobs.common.models.load import NAME_A_BACKBONE, require_markers, sized_config
 from nextscale.jobs.common.models.resolve import find_export
 from nextscale.jobs.common.models.settings import Model
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 from nextscale.model.exports.errors import blame_setting
 from nextscale.model.exports.loading import MOST_PADDED
 from nextscale.model.exports.resolve import text_tokenizer_of

@@ -149,7 +149,7 @@ def apply_folder(
     """
     require_family(family)
     if folder is not None:
-        from nextscale.jobs.common.recipe.merge import Override
+        from nextscale.jobs.recipe.merge import Override
         from nextscale.pipelines.cli.arguments.run_folder import plan_folder_run
 
         own = settings or []

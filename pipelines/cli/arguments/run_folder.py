@@ -26,10 +26,10 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.families import BASE_FAMILY, SOURCE_SPECS
 from nextscale.infra.files import storage
 from nextscale.infra.system.terminal_text import printable
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.merge import Setting
 from nextscale.jobs.ingest.sources.places import roots
 from nextscale.jobs.ingest.sources.settings import Mix, Source
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.merge import Setting
 from nextscale.pipelines.api.console import PLAIN_WIDTH
 from nextscale.pipelines.api.suggested_commands import command, shorten_path
 from nextscale.pipelines.workspace.home import Workspace, _find_stored

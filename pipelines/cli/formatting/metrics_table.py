@@ -7,7 +7,7 @@ from fnmatch import fnmatchcase
 from typing import TYPE_CHECKING, Any
 
 from nextscale.infra.outputs.manifest import find_manifest
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.api.console import make_console, start_table
 
 if TYPE_CHECKING:

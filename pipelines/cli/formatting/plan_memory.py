@@ -7,10 +7,10 @@ from dataclasses import asdict, dataclass, replace
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from nextscale.jobs.common.recipe import Recipe
     from nextscale.jobs.plan.estimate.gpu_cards import Card, Hardware
     from nextscale.jobs.plan.estimate.memory_fit import Fit
     from nextscale.jobs.plan.estimate.work import Work
+    from nextscale.jobs.recipe import Recipe
 
 
 @dataclass(frozen=True)

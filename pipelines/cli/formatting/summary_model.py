@@ -17,7 +17,7 @@ from nextscale.pipelines.cli.formatting.summary_families import describe_familie
 
 if TYPE_CHECKING:
     from nextscale.assets.planner.plan import StageResult
-    from nextscale.jobs.common.recipe import Recipe
+    from nextscale.jobs.recipe import Recipe
     from nextscale.pipelines.api.build import RunResult
 
 FEW_HELD_OUT = 30

@@ -31,7 +31,7 @@ from nextscale.infra.outputs.catalogue import CATALOGUE, Counts
 from nextscale.infra.outputs.document import Family
 from nextscale.infra.outputs.manifest import Manifest, digest
 from nextscale.jobs.common.fingerprints.pins import apply_pins
-from nextscale.jobs.ingest.sources.discover import inventories
+from nextscale.jobs.discovery.discover import inventories
 from nextscale.jobs.ingest.sources.survey.inventory import Summary
 from nextscale.jobs.plan.estimate.settings import Records
 from nextscale.pipelines.workspace.data.dataset import Dataset, DatasetCounts, find_datasets

@@ -21,10 +21,10 @@ from nextscale.assets.home.history.recipes import recipe_id
 from nextscale.assets.selection import select
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import BASE_FAMILY, SPECS
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.merge import Override
 from nextscale.jobs.ingest.sources.places import roots
 from nextscale.jobs.ingest.sources.settings import Mix
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.merge import Override
 from nextscale.pipelines.pages.common.snapshot import Snapshot
 from nextscale.pipelines.pages.site import Here, Site, link
 from nextscale.pipelines.pages.training.queue_entry import QueueEntry

@@ -14,8 +14,6 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.families import BASE_FAMILY
 from nextscale.infra.files import storage
 from nextscale.jobs.common.media.images import DecodeError, decode_reduced
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.fit_section import JoiningFamily
 from nextscale.jobs.ingest.sources.settings import Listed, Mix, Sources
 from nextscale.jobs.ingest.sources.survey.coverage import scan_proposal
 from nextscale.jobs.ingest.sources.survey.doubts import list_guesses
@@ -23,6 +21,8 @@ from nextscale.jobs.ingest.sources.survey.preview import Example, preview_with_i
 from nextscale.jobs.ingest.sources.survey.proposal import Proposal
 from nextscale.jobs.ingest.sources.survey.reading import UNIFIED_FAMILIES, name_part, recognise_folder
 from nextscale.jobs.ingest.sources.survey.setting import Setting, flow_yaml
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.fit_section import JoiningFamily
 from nextscale.pipelines.cli.formatting.inspect_collection import describe_records
 from nextscale.pipelines.pages.data.pictures import SMALL
 

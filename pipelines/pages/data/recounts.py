@@ -29,7 +29,7 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import MANIFEST, digest, read_manifest
 from nextscale.infra.system.processes import Child
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.pages.common.snapshot import Made, Snapshot
 
 PATIENCE_SECONDS = 5

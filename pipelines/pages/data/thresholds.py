@@ -28,10 +28,10 @@ from nextscale.assets.checks import ThresholdCheck
 from nextscale.infra.config.section import Section
 from nextscale.infra.errors import UserError
 from nextscale.infra.outputs.catalogue import Counts
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.pictures.thresholds import with_thresholds
 from nextscale.jobs.curate.rules import Rule, _score_rules, _with_bounds
 from nextscale.jobs.curate.scores.settings import Bounds, score_key, score_name
+from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.pages.common.snapshot import Made, Snapshot, Stage
 from nextscale.pipelines.pages.data.catalogues import Catalogues, Record
 from nextscale.pipelines.pages.data.pictures import cards

@@ -13,7 +13,7 @@ from fastapi import APIRouter, Form, Response
 from fastapi.responses import RedirectResponse
 
 from nextscale.assets.execution.dagster_internals import get_next_cron_tick
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.automation import PACKING_SECONDS
 from nextscale.pipelines.pages.site import Here
 

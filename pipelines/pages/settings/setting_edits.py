@@ -10,8 +10,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.merge import Setting, get_value
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.merge import Setting, get_value
 from nextscale.pipelines.pages.common.snapshot import Snapshot
 from nextscale.pipelines.pages.settings.setting_fields import list_fields
 from nextscale.pipelines.workspace.home import Workspace

@@ -18,8 +18,8 @@ from pydantic import BaseModel
 from nextscale.infra.config.section import TAGS
 from nextscale.infra.errors import UserError
 from nextscale.infra.plugins.settings import Plugin, plugins_in
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.schema import _description
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.schema import _description
 from nextscale.pipelines.workspace.recipes.recipe_changes import has_dotted_entries, to_json
 
 _PLAIN_TEXTS = {

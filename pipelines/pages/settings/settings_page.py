@@ -9,7 +9,7 @@ from typing import Annotated
 from fastapi import APIRouter, Query, Response
 from fastapi.responses import RedirectResponse
 
-from nextscale.jobs.common.recipe.merge import is_within
+from nextscale.jobs.recipe.merge import is_within
 from nextscale.pipelines.pages.settings.setting_edits import apply_edits, list_unbuilt, read_edits
 from nextscale.pipelines.pages.settings.setting_fields import SettingField, list_fields
 from nextscale.pipelines.pages.site import Here, link

@@ -11,9 +11,9 @@ from typing import Any
 from fastapi import HTTPException
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.merge import is_same_value
 from nextscale.jobs.common.training.reporting.run_files import weights_name
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.merge import is_same_value
 from nextscale.pipelines.api.launch import Launch, check_request
 from nextscale.pipelines.pages.common.home_models import find_home_model, open_for_request
 from nextscale.pipelines.pages.common.snapshot import Snapshot

@@ -14,7 +14,7 @@ from pydantic import BaseModel, Field
 from nextscale.assets.home.history.recipes import read_archived, recipe_id
 from nextscale.infra.errors import UserError
 from nextscale.infra.outputs.document import format_id, parse_id
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.pages.common.home_models import find_home_model
 from nextscale.pipelines.workspace.home import Workspace, resume
 from nextscale.pipelines.workspace.models.comparison import format_yaml

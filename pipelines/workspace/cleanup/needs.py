@@ -30,8 +30,8 @@ from nextscale.infra.files import storage
 from nextscale.infra.outputs.manifest import MANIFEST
 from nextscale.jobs.common.fingerprints.places import map_places
 from nextscale.jobs.common.formats.tar_index import DAMAGED, IMAGES, Member, with_suffix
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.training.checkpoints.files import folder_of
+from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.workspace.cleanup.source_access import SourceAccess, UnreadableSource
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.models.stored_model import StoredModel

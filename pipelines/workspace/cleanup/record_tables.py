@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from nextscale.infra.files import storage
-from nextscale.jobs.ingest.sources.discover import raw_outputs
+from nextscale.jobs.discovery.discover import raw_outputs
 from nextscale.jobs.ingest.sources.shards import read_shards
 from nextscale.pipelines.workspace.home import Workspace
 

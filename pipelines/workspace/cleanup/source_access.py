@@ -24,12 +24,12 @@ from nextscale.infra.errors import UserError, one_line
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.document import Family
 from nextscale.infra.system.terminal_text import printable
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.ingest.sources.discover import list_drops, raw_outputs
+from nextscale.jobs.discovery.discover import list_drops, raw_outputs
 from nextscale.jobs.ingest.sources.listings.unmounted import list_unmounted
 from nextscale.jobs.ingest.sources.places import roots
 from nextscale.jobs.ingest.sources.settings import Listed, Mix, PluginSource, fetch_of
 from nextscale.jobs.ingest.sources.shards import Shard, read_shards
+from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.workspace.home import Workspace
 
 _File = tuple[str, int, str]

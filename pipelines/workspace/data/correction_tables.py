@@ -18,11 +18,11 @@ from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import CATALOGUE
 from nextscale.infra.outputs.document import format_id, parse_id
 from nextscale.infra.system.terminal_text import printable
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.corrections.log import Kind, Target
 from nextscale.jobs.curate.edit.settings import TASKS, TargetTask
 from nextscale.jobs.ingest.sources.places import video_of
 from nextscale.jobs.ingest.sources.settings import Listed, Mix
+from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.workspace.data.correction_warnings import list_unmatched
 from nextscale.pipelines.workspace.data.corrections import (
     ONE_TEXT,

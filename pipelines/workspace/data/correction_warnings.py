@@ -28,9 +28,9 @@ from nextscale.infra.files.caches import read_entry, write_entry
 from nextscale.infra.outputs.document import format_id
 from nextscale.infra.outputs.manifest import digest
 from nextscale.infra.system.terminal_text import printable
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.corrections.log import is_current_edition
 from nextscale.jobs.curate.corrections.texts import finish_texts
+from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.workspace.data.corrections import Row
 from nextscale.pipelines.workspace.data.matched_corrections import MatchedCorrections
 from nextscale.pipelines.workspace.home import Workspace

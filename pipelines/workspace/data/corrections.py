@@ -15,9 +15,9 @@ from nextscale.assets.selection import select
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import SOURCE_SPECS, SPECS
 from nextscale.infra.outputs.document import format_id
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.corrections.log import MAX_TEXT, Target
 from nextscale.jobs.curate.edit.settings import TargetTask
+from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.pending_work import list_assets_to_build
 

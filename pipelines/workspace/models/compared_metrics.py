@@ -6,7 +6,7 @@ import math
 from dataclasses import dataclass
 from statistics import fmean, stdev
 
-from nextscale.jobs.common.recipe.variants_section import BASELINE
+from nextscale.jobs.recipe.variants_section import BASELINE
 
 
 @dataclass(frozen=True)

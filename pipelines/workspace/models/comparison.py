@@ -16,9 +16,9 @@ from nextscale.assets.evaluate.metrics import held_out_fraction
 from nextscale.assets.graph import job_assets
 from nextscale.assets.home.locate import Place
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.variants_section import BASELINE
 from nextscale.jobs.common.training.reporting.run_files import name_of, weights_name
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.variants_section import BASELINE
 from nextscale.jobs.reinforce.settings import NAME as RL
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.models.compared_metrics import Metric, SeedValues

@@ -16,8 +16,8 @@ from nextscale.assets.home.locate import Place
 from nextscale.assets.home.project import Project
 from nextscale.assets.pack.data_cards import card_asset
 from nextscale.infra.files import storage
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.pack.data_cards.settings import CardSettings
+from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.workspace.models.stored_model import StoredModel
 
 if TYPE_CHECKING:

@@ -26,7 +26,7 @@ from nextscale.infra.outputs.manifest import find_manifest, input_hashes
 from nextscale.infra.plugins.archive import archive_plugins
 from nextscale.infra.system.alive import in_turn
 from nextscale.jobs.common.fingerprints.pins import pin, revisions
-from nextscale.jobs.ingest.sources.discover import is_left_out
+from nextscale.jobs.discovery.discover import is_left_out
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.models.stored_model import StoredModel
 

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.manifest import find_manifest
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.workspace.models.stored_model import StoredModel
 
 if TYPE_CHECKING:

@@ -10,8 +10,8 @@ from nextscale.assets.home.history.recipes import archive, is_archived, recipe_i
 from nextscale.infra.errors import UserError
 from nextscale.infra.outputs.manifest import find_manifest
 from nextscale.jobs.common.fingerprints.places import as_compared
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.pack.settings import CAPPED, Packing
+from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.train.settings import Stage
 from nextscale.pipelines.workspace.home import Workspace
 from nextscale.pipelines.workspace.models.resolve import stored_models

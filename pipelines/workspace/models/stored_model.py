@@ -21,7 +21,6 @@ from nextscale.infra.outputs.manifest import MANIFEST, read_table
 from nextscale.jobs.common.fingerprints.pins import apply_pins, revisions
 from nextscale.jobs.common.fingerprints.places import map_places
 from nextscale.jobs.common.models.output_folders import OUTPUTS
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.training.checkpoints.files import files_by_step, is_finished
 from nextscale.jobs.common.training.checkpoints.settings import BEST, steps_in
 from nextscale.jobs.common.training.reporting.progress import read_progress
@@ -34,6 +33,7 @@ from nextscale.jobs.common.training.reporting.run_files import (
 )
 from nextscale.jobs.evaluate.settings import Evaluation
 from nextscale.jobs.ingest.sources.settings import Drawn, SceneTextsSource
+from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.reinforce.settings import NAME as RL
 from nextscale.model.diffusion.settings import Refiner
 from nextscale.model.exports.exported import Exported, words_in
@@ -133,7 +133,7 @@ class StoredModel:
 
         Values that the model's recipe does not give are taken from its base model.
         """
-        from nextscale.jobs.evaluate.model_card import read_training
+        from nextscale.jobs.model_card import read_training
 
         recipe, refiner = self.with_commits(self.recipe), self.refiner
         earlier, sampling = exported_with(self.base), recipe.evaluation.sampling

@@ -16,8 +16,8 @@ from typing import Any
 from nextscale.infra.config.safe_yaml import convert_unquoted
 from nextscale.infra.errors import UserError
 from nextscale.infra.notices import Notice
-from nextscale.jobs.common.recipe.implied import parse_held_out
-from nextscale.jobs.common.recipe.merge import Merged, Values, get_value, is_within
+from nextscale.jobs.recipe.implied import parse_held_out
+from nextscale.jobs.recipe.merge import Merged, Values, get_value, is_within
 from nextscale.jobs.train.settings import Stage
 
 _LENGTHS = ("steps", "tokens", "epochs", "readings")

@@ -17,9 +17,9 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.plugins.settings import plugins_in
 from nextscale.jobs.common.fingerprints.places import is_own_path, map_places
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.exported_model import reads_dialogues
-from nextscale.jobs.common.recipe.merge import Values, get_value
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.exported_model import reads_dialogues
+from nextscale.jobs.recipe.merge import Values, get_value
 from nextscale.jobs.reinforce.settings import Reinforcement
 from nextscale.jobs.train.settings import Stage
 from nextscale.pipelines.workspace.home import Workspace

@@ -10,8 +10,8 @@ from typing import Any
 from nextscale.assets.home.history.layers import Recommendations
 from nextscale.infra.errors import UserError
 from nextscale.jobs.common.models.finetune_defaults import read_finetune_settings
-from nextscale.jobs.common.recipe.exported_model import PRETRAINED, ExportedModel, read_exported_model
-from nextscale.jobs.common.recipe.merge import Merged, Values, get_value
+from nextscale.jobs.recipe.exported_model import PRETRAINED, ExportedModel, read_exported_model
+from nextscale.jobs.recipe.merge import Merged, Values, get_value
 from nextscale.model.exports.shipped_models import find_shipped
 from nextscale.pipelines.workspace.recipes.facts import ExportedModels
 from nextscale.pipelines.workspace.recipes.inherited import list_needed_models

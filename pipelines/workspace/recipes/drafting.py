@@ -31,12 +31,12 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.notices import Notice, warn
 from nextscale.jobs.common.fingerprints.baseline import list_changed_defaults
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.defaults import find_default
-from nextscale.jobs.common.recipe.includes import SHIPPED as SHIPPED
-from nextscale.jobs.common.recipe.includes import find_whole_include, read_included
-from nextscale.jobs.common.recipe.includes import list_shipped_files as list_shipped_files
-from nextscale.jobs.common.recipe.merge import (
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.defaults import find_default
+from nextscale.jobs.recipe.includes import SHIPPED as SHIPPED
+from nextscale.jobs.recipe.includes import find_whole_include, read_included
+from nextscale.jobs.recipe.includes import list_shipped_files as list_shipped_files
+from nextscale.jobs.recipe.merge import (
     Setting,
     drop_replaced,
     get_value,

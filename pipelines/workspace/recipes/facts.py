@@ -8,9 +8,9 @@ from typing import Any, Literal
 
 from nextscale.assets.home.history.layers import Recommendations
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.recipe.exported_model import ExportedModel
-from nextscale.jobs.common.recipe.fit_section import FitConditions
 from nextscale.jobs.plan.estimate.settings import Records
+from nextscale.jobs.recipe.exported_model import ExportedModel
+from nextscale.jobs.recipe.fit_section import FitConditions
 
 
 @dataclass(frozen=True)

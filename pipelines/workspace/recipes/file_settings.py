@@ -18,10 +18,10 @@ from nextscale.infra.config import yaml_model
 from nextscale.infra.config.safe_yaml import Unquoted, convert_unquoted
 from nextscale.infra.files import storage
 from nextscale.infra.notices import Notice, warn
-from nextscale.jobs.common.recipe.defaults import find_section
-from nextscale.jobs.common.recipe.fit_section import FitSection
-from nextscale.jobs.common.recipe.includes import KEY, SHIPPED, locate_key, parse_recipe
-from nextscale.jobs.common.recipe.merge import (
+from nextscale.jobs.recipe.defaults import find_section
+from nextscale.jobs.recipe.fit_section import FitSection
+from nextscale.jobs.recipe.includes import KEY, SHIPPED, locate_key, parse_recipe
+from nextscale.jobs.recipe.merge import (
     Setting,
     Values,
     flatten,

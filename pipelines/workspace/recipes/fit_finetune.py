@@ -10,12 +10,12 @@ from typing import Any
 from nextscale.assets.home.history.layers import Layers
 from nextscale.infra.config.safe_yaml import convert_unquoted
 from nextscale.infra.families import DEFAULT_WEIGHTS, SOURCE_SPECS, SPECS
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.defaults import find_default
-from nextscale.jobs.common.recipe.exported_model import PRETRAINED, ExportedModel
-from nextscale.jobs.common.recipe.fit_section import FittedSource
-from nextscale.jobs.common.recipe.merge import flatten, get_value, is_same_value, is_within
 from nextscale.jobs.ingest.sources.settings import Sources
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.defaults import find_default
+from nextscale.jobs.recipe.exported_model import PRETRAINED, ExportedModel
+from nextscale.jobs.recipe.fit_section import FittedSource
+from nextscale.jobs.recipe.merge import flatten, get_value, is_same_value, is_within
 from nextscale.pipelines.workspace.recipes.facts import Facts
 from nextscale.pipelines.workspace.recipes.fit_mixture import mix_sources
 from nextscale.pipelines.workspace.recipes.recipe_changes import to_json

@@ -10,7 +10,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.hardware.gpu_presence import may_have_gpu
 from nextscale.infra.hardware.machines import count_cores, find_local_gpu_problems
 from nextscale.infra.hardware.precision import cpu_has_bf16
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.workspace.recipes.facts import Machines
 
 

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 
 from nextscale.assets.home.history.fit import Fit
 from nextscale.infra.hardware.precision import advise_fp32, cpu_has_bf16
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.fit_section import FitConditions, RecipeNeeds
-from nextscale.jobs.common.recipe.merge import overlaps
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.fit_section import FitConditions, RecipeNeeds
+from nextscale.jobs.recipe.merge import overlaps
 from nextscale.pipelines.workspace.recipes.fit_rules import has_size, list_video_rules
 from nextscale.pipelines.workspace.recipes.recipe_choice import describe_choice
 from nextscale.pipelines.workspace.recipes.recipe_draft import Draft

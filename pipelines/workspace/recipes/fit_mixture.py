@@ -17,7 +17,7 @@ from nextscale.infra.families import (
     TEXT_ONLY,
     Family,
 )
-from nextscale.jobs.common.recipe.merge import Values, get_value
+from nextscale.jobs.recipe.merge import Values, get_value
 from nextscale.jobs.reinforce.settings import NAME as RL
 from nextscale.pipelines.workspace.recipes.facts import Facts
 from nextscale.pipelines.workspace.recipes.recipe_draft import Draft, list_stages

@@ -6,11 +6,11 @@ import math
 from collections import defaultdict
 
 from nextscale.infra.families import BASE_FAMILY
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.fit_section import READINGS
-from nextscale.jobs.common.recipe.merge import get_value, is_same_value
-from nextscale.jobs.common.recipe.stage_packs import have_equal_packs
 from nextscale.jobs.plan.estimate.settings import Records
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.fit_section import READINGS
+from nextscale.jobs.recipe.merge import get_value, is_same_value
+from nextscale.jobs.recipe.stage_packs import have_equal_packs
 from nextscale.jobs.train.settings import Stage
 from nextscale.pipelines.workspace.recipes.recipe_draft import Draft
 

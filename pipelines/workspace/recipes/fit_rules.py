@@ -8,10 +8,10 @@ from typing import Any
 from nextscale.assets.home.history.fit import Fit
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import FAMILIES, TEXT_ONLY
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.batch_split import split_batch
-from nextscale.jobs.common.recipe.fit_section import GPUS, THREADS, FitConditions, FitRule
-from nextscale.jobs.common.recipe.merge import flatten, get_value
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.batch_split import split_batch
+from nextscale.jobs.recipe.fit_section import GPUS, THREADS, FitConditions, FitRule
+from nextscale.jobs.recipe.merge import flatten, get_value
 from nextscale.pipelines.workspace.recipes.facts import Facts, Machines
 from nextscale.pipelines.workspace.recipes.recipe_draft import Draft
 

@@ -15,11 +15,11 @@ from nextscale.infra.config.yaml_model import _set
 from nextscale.infra.errors import UserError
 from nextscale.infra.families import BASE_FAMILY, SOURCE_SPECS, TEXT_ONLY, Family
 from nextscale.infra.files import storage
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.exported_model import PRETRAINED, ExportedModel
-from nextscale.jobs.common.recipe.fit_section import READINGS
-from nextscale.jobs.common.recipe.merge import Values, get_value
 from nextscale.jobs.plan.estimate.settings import Records
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.exported_model import PRETRAINED, ExportedModel
+from nextscale.jobs.recipe.fit_section import READINGS
+from nextscale.jobs.recipe.merge import Values, get_value
 from nextscale.model.exports.shipped_models import find_shipped
 from nextscale.pipelines.migrate.recipe_formats import convert_recipe
 from nextscale.pipelines.workspace.recipes.anchoring import (

@@ -9,8 +9,8 @@ from __future__ import annotations
 from typing import Any
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.recipe.exported_model import PRETRAINED, ExportedModel
-from nextscale.jobs.common.recipe.merge import Merged, Values, get_value, is_same_value
+from nextscale.jobs.recipe.exported_model import PRETRAINED, ExportedModel
+from nextscale.jobs.recipe.merge import Merged, Values, get_value, is_same_value
 from nextscale.pipelines.workspace.recipes.facts import ExportedModels
 
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 
 from nextscale.assets.home.history.layers import freeze_recipe
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.merge import is_within, make_settings
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.merge import is_within, make_settings
 from nextscale.pipelines.workspace.recipes.anchoring import find_anchors
 from nextscale.pipelines.workspace.recipes.previews import preview_recipe
 from nextscale.pipelines.workspace.recipes.recipe_changes import list_changes

@@ -11,7 +11,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.recipe.merge import Setting, get_value
+from nextscale.jobs.recipe.merge import Setting, get_value
 from nextscale.pipelines.workspace.recipes.drafting import start_draft
 from nextscale.pipelines.workspace.recipes.previews import preview_recipe
 from nextscale.pipelines.workspace.recipes.recipe_draft import Draft

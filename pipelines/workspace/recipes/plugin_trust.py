@@ -8,8 +8,8 @@ from __future__ import annotations
 
 from nextscale.infra.plugins.settings import plugins_in
 from nextscale.infra.plugins.trust import is_trusted, trust
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.merge import Origin, is_same_value, is_within, overlaps
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.merge import Origin, is_same_value, is_within, overlaps
 from nextscale.pipelines.workspace.recipes.recipe_draft import Draft
 from nextscale.pipelines.workspace.recipes.variants import runs_of
 

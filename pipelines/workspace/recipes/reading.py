@@ -9,8 +9,8 @@ from pathlib import Path
 from nextscale.assets.home.history.layers import Layers
 from nextscale.assets.home.home_file import HomeFile
 from nextscale.infra.notices import warn
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.merge import Setting
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.merge import Setting
 from nextscale.pipelines.workspace.recipes.base_models import read_base_models
 from nextscale.pipelines.workspace.recipes.drafting import (
     SHIPPED,

@@ -9,7 +9,7 @@ from pydantic import BaseModel
 from pydantic_core import to_jsonable_python
 
 from nextscale.assets.home.history.recipes import _FITTED, _unset_gpu_keys
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 
 
 def list_changes(before: Recipe, after: Recipe) -> dict[str, Any]:

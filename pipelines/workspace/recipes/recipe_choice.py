@@ -6,8 +6,8 @@ because a setting that the base model cannot follow needs the other recipe.
 
 from __future__ import annotations
 
-from nextscale.jobs.common.recipe.exported_model import PRETRAINED
-from nextscale.jobs.common.recipe.merge import get_value
+from nextscale.jobs.recipe.exported_model import PRETRAINED
+from nextscale.jobs.recipe.merge import get_value
 from nextscale.pipelines.workspace.recipes.facts import Facts
 from nextscale.pipelines.workspace.recipes.fit_rules import has_images
 from nextscale.pipelines.workspace.recipes.recipe_draft import Draft

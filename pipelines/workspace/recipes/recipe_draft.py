@@ -17,11 +17,11 @@ from nextscale.infra.config.safe_yaml import copy_values
 from nextscale.infra.outputs.manifest import digest
 from nextscale.jobs.common.fingerprints.baseline import KeptDefaults, list_changed_defaults
 from nextscale.jobs.common.models.finetune_defaults import FILE as FINETUNE_FILE
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.defaults import find_default
-from nextscale.jobs.common.recipe.fit_section import GPUS, READINGS, FitSection
-from nextscale.jobs.common.recipe.includes import locate_key, parse_with_includes
-from nextscale.jobs.common.recipe.merge import (
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.defaults import find_default
+from nextscale.jobs.recipe.fit_section import GPUS, READINGS, FitSection
+from nextscale.jobs.recipe.includes import locate_key, parse_with_includes
+from nextscale.jobs.recipe.merge import (
     Layer,
     Merged,
     Setting,

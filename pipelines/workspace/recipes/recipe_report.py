@@ -11,7 +11,7 @@ from nextscale.assets.home.history.layers import Layers
 from nextscale.infra.config.settings import resolve_home
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
-from nextscale.jobs.common.recipe.merge import Setting, drop_replaced
+from nextscale.jobs.recipe.merge import Setting, drop_replaced
 from nextscale.pipelines.workspace.home import Workspace, was_begun
 from nextscale.pipelines.workspace.recipes.drafting import (
     list_shipped_files,

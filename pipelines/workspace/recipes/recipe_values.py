@@ -15,9 +15,9 @@ from nextscale.assets.home.history.recipes import _as_yaml
 from nextscale.infra.config import yaml_model
 from nextscale.infra.config.section import TAGS, get_default
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.recipe import FORMAT, Recipe
-from nextscale.jobs.common.recipe.implied import fill_implied_defaults
-from nextscale.jobs.common.recipe.merge import (
+from nextscale.jobs.recipe import FORMAT, Recipe
+from nextscale.jobs.recipe.implied import fill_implied_defaults
+from nextscale.jobs.recipe.merge import (
     LayerName,
     Origin,
     Values,

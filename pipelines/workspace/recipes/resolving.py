@@ -11,9 +11,9 @@ from dataclasses import dataclass, replace
 from nextscale.infra.config import yaml_model
 from nextscale.infra.errors import UserError
 from nextscale.infra.notices import Notice
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.fit_section import GPUS, READINGS
-from nextscale.jobs.common.recipe.merge import SET, Values, get_value, is_same_value, is_within
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.fit_section import GPUS, READINGS
+from nextscale.jobs.recipe.merge import SET, Values, get_value, is_same_value, is_within
 from nextscale.pipelines.migrate.recipe_formats import convert_recipe
 from nextscale.pipelines.workspace.recipes import fit_readings, fit_rules
 from nextscale.pipelines.workspace.recipes.added_stages import complete_added_stages

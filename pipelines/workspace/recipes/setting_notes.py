@@ -7,8 +7,8 @@ from dataclasses import replace
 
 from nextscale.assets.graph import job_assets
 from nextscale.infra.families import FAMILY_SPECS
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.merge import Setting, flatten, is_within, overlaps
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.merge import Setting, flatten, is_within, overlaps
 from nextscale.pipelines.workspace.recipes.previews import preview_recipe
 from nextscale.pipelines.workspace.recipes.recipe_changes import list_changes, to_json
 from nextscale.pipelines.workspace.recipes.recipe_draft import Draft

@@ -17,9 +17,9 @@ from nextscale.assets.home.history.layers import RecipeFile
 from nextscale.infra.config import yaml_model
 from nextscale.infra.config.safe_yaml import copy_values
 from nextscale.infra.config.section import get_default
-from nextscale.jobs.common.recipe.exported_model import PRETRAINED
-from nextscale.jobs.common.recipe.implied import is_mixed, list_optional_sources, parse_held_out
-from nextscale.jobs.common.recipe.merge import SET, Merged, Values, get_value, is_within
+from nextscale.jobs.recipe.exported_model import PRETRAINED
+from nextscale.jobs.recipe.implied import is_mixed, list_optional_sources, parse_held_out
+from nextscale.jobs.recipe.merge import SET, Merged, Values, get_value, is_within
 from nextscale.jobs.train.settings import Stage
 from nextscale.pipelines.workspace.recipes.facts import ExportedModels
 from nextscale.pipelines.workspace.recipes.inherited import inherit

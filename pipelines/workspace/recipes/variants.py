@@ -23,9 +23,9 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.notices import warn
 from nextscale.infra.plugins.settings import plugins_in
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.merge import SET, Layer, make_settings, merge
-from nextscale.jobs.common.recipe.variants_section import BASELINE
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.merge import SET, Layer, make_settings, merge
+from nextscale.jobs.recipe.variants_section import BASELINE
 from nextscale.pipelines.workspace.recipes.added_stages import complete_added_stages
 from nextscale.pipelines.workspace.recipes.anchoring import anchor_paths, find_start_names
 from nextscale.pipelines.workspace.recipes.base_models import read_base_models

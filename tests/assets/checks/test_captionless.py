@@ -8,8 +8,8 @@ from PIL import Image
 
 from nextscale.assets.checks.missing_captions import require_captions
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.recipe.includes import SHIPPED
-from nextscale.jobs.ingest.sources.discover import discover
+from nextscale.jobs.discovery.discover import discover
+from nextscale.jobs.recipe.includes import SHIPPED
 from nextscale.pipelines.project import load_recipe
 
 FOLDER = str(SHIPPED / "folder.yaml")

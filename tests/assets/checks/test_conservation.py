@@ -4,7 +4,7 @@ import pytest
 from stage_outputs import folder_recipe, output_of, verdict_of
 from tests.jobs.ingest.sources.split_layouts import tar
 
-from nextscale.jobs.ingest.sources.discover import discover, raw_outputs
+from nextscale.jobs.discovery.discover import discover, raw_outputs
 from nextscale.jobs.ingest.sources.read import read_pictures, read_texts, read_videos
 from nextscale.jobs.ingest.sources.shards import read_shards
 

@@ -11,8 +11,6 @@ from nextscale.assets.checks import ANSWERED, Published, Verdict
 from nextscale.assets.graph import job_assets
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import Manifest, Output
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.includes import SHIPPED
 from nextscale.jobs.common.vlm.answers import Caption
 from nextscale.jobs.common.vlm.open import SourceVlm
 from nextscale.jobs.common.vlm.question import Question
@@ -21,6 +19,8 @@ from nextscale.jobs.common.vlm.transcript import Transcript
 from nextscale.jobs.curate.pictures.settings import Captions
 from nextscale.jobs.curate.t2i.settings import CaptionSettings
 from nextscale.jobs.ingest.sources.settings import FolderSource
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.includes import SHIPPED
 from nextscale.pipelines.project import load_recipe
 
 ASKING = ["t2i/captioned", "understanding/written", "thinking/written", "edit/judged", "subject/confirmed"]

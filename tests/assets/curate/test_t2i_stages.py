@@ -17,7 +17,7 @@ from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.planner.plan import StageResult, materialize_stale
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import Manifest, Output
-from nextscale.jobs.ingest.sources.discover import discover
+from nextscale.jobs.discovery.discover import discover
 
 Curated = tuple[Project, dg.DagsterInstance, list[StageResult]]
 

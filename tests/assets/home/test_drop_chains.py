@@ -16,7 +16,7 @@ from nextscale.assets.home.locate import Locator, NotReadyError, Place, locate
 from nextscale.assets.home.project import Project
 from nextscale.assets.planner.plan import materialize_stale
 from nextscale.infra.outputs.manifest import input_hashes
-from nextscale.jobs.ingest.sources.discover import discover
+from nextscale.jobs.discovery.discover import discover
 
 
 @pytest.mark.chaos

@@ -28,7 +28,7 @@ from nextscale.assets.planner.plan import StageResult, materialize_stale
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import Manifest, Output, Receipt, digest, find_manifest
-from nextscale.jobs.ingest.sources.discover import discover
+from nextscale.jobs.discovery.discover import discover
 from nextscale.jobs.ingest.sources.readers import jsonl
 from nextscale.jobs.ingest.sources.settings import JsonlSource
 from nextscale.jobs.ingest.sources.shards import Shard

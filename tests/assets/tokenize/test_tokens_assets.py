@@ -10,7 +10,7 @@ from nextscale.assets.job_asset import JobAsset
 from nextscale.assets.tokenize.tokens import tokens_read
 from nextscale.infra.errors import UserError
 from nextscale.infra.job import Resources
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 
 
 def asset(recipe: Recipe, key: str) -> JobAsset:

@@ -30,11 +30,11 @@ from nextscale.infra.launching.launch import InProcessLauncher, RayJobsLauncher,
 from nextscale.infra.launching.messages import deliver
 from nextscale.infra.outputs.manifest import find_manifest
 from nextscale.infra.reporter import SilentReporter
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.pictures.settings import Filters, ScoreSettings
-from nextscale.jobs.ingest.sources.discover import discover, raw_output
+from nextscale.jobs.discovery.discover import discover, raw_output
 from nextscale.jobs.ingest.sources.settings import ScenesSource
 from nextscale.jobs.main import main
+from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.project import load_recipe
 
 ROOT = Path(__file__).parents[3]

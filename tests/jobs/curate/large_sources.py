@@ -3,8 +3,8 @@
 from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.manifest import Output
 from nextscale.infra.reporter import SilentReporter
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources import importing
-from nextscale.jobs.ingest.sources.discover import list_shards
 from nextscale.jobs.ingest.sources.shards import publish_shards, read_shards
 
 

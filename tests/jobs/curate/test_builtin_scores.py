@@ -20,7 +20,6 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.plugins.host import Host
 from nextscale.infra.plugins.trust import is_trusted
 from nextscale.jobs.common.fingerprints.named_models import named_models
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.scores.blocked_hashes import BlockedHashes, perceptual_hash
 from nextscale.jobs.curate.scores.builtin_settings import Licences
 from nextscale.jobs.curate.scores.classifier import Classifier
@@ -32,6 +31,7 @@ from nextscale.jobs.pack.plugin_scores import with_scores
 from nextscale.jobs.pack.portions import NONE, Mixture
 from nextscale.jobs.pack.settings import Portion
 from nextscale.jobs.plan.preflight.filters import filter_checks
+from nextscale.jobs.recipe import Recipe
 
 UNSAFE = "curation.t2i.scores.unsafe.target=builtin:unsafe"
 RED, BLUE = (Image.new("RGB", (32, 32), colour) for colour in ("red", "blue"))

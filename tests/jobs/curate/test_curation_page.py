@@ -11,10 +11,10 @@ from pydantic import TypeAdapter
 
 from docs.tools.rules import list_rule_sets, rules_page
 from nextscale.infra.families import FAMILIES
-from nextscale.jobs.common.recipe import Curation
 from nextscale.jobs.common.vlm.settings import VlmSettings
 from nextscale.jobs.curate.pictures import rules as pictures
 from nextscale.jobs.ingest.sources.settings import Sources
+from nextscale.jobs.recipe import Curation
 
 DOCS = Path(__file__).parents[3] / "docs/reference"
 PAGE = "".join(page.read_text(encoding="utf-8") for page in sorted(DOCS.glob("*.md")))

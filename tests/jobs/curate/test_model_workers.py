@@ -32,7 +32,7 @@ from nextscale.jobs.curate.scores.run import Caller
 from nextscale.jobs.curate.scores.settings import PerRecord, PerRecordSettings
 from nextscale.jobs.curate.t2i.main_subject.locate import LocateWorker
 from nextscale.jobs.curate.t2i.settings import LocateSettings
-from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources.settings import FolderSource
 from nextscale.jobs.tokenize.extract.codes import to_pixels
 from nextscale.jobs.tokenize.extract.plan import Plan, tar_units

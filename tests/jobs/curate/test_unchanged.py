@@ -32,9 +32,9 @@ from nextscale.jobs.curate.t2i import score as t2i
 from nextscale.jobs.curate.video import score as video
 from nextscale.jobs.curate.video.settings import SourceScores, VideoScoreSettings
 from nextscale.jobs.curate.web import score as web
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources import record_table
 from nextscale.jobs.ingest.sources import settings as kinds
-from nextscale.jobs.ingest.sources.discover import list_shards
 from nextscale.jobs.ingest.sources.read import import_drafts
 from nextscale.jobs.ingest.sources.shards import publish_shards, read_shards
 

@@ -15,7 +15,7 @@ SLOW = (
     "matplotlib",
     "dagster",
     "ray",
-    "nextscale.jobs.common.recipe",
+    "nextscale.jobs.recipe",
 )
 
 PROGRAM = f"""
@@ -37,7 +37,7 @@ for model in [[], *(["--model", name] for name in names)]:
     sys.argv[1:] = ["generate", "a", "-i", "in.png", "--mask", "in.png", "--prompt-kind=instruction", *model]
     assert main() == 0
 loaded()
-import nextscale.jobs.common.recipe
+import nextscale.jobs.recipe
 loaded()
 """
 
@@ -49,7 +49,7 @@ def test_generating_with_a_shipped_model_loads_no_slow_library(tmp_path, monkeyp
     monkeypatch.setenv("NEXTSCALE_HOME", str(tmp_path / "home"))
     done = subprocess.run([sys.executable, "-c", PROGRAM], cwd=tmp_path, capture_output=True, text=True)
     found = [line for line in done.stdout.splitlines() if line.startswith("loaded:")]
-    assert found == [*["loaded:"] * 3, "loaded: nextscale.jobs.common.recipe"], done.stderr
+    assert found == [*["loaded:"] * 3, "loaded: nextscale.jobs.recipe"], done.stderr
 
 
 def test_every_public_name_resolves_and_is_listed():

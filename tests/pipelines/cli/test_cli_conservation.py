@@ -12,7 +12,7 @@ from nextscale.assets.home.locate import Place
 from nextscale.infra.config.yaml_model import load_yaml_model
 from nextscale.infra.outputs.catalogue import Counts
 from nextscale.infra.outputs.manifest import Manifest, Output
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.api.conservation import broken_links
 
 ASSETS = {asset.key: asset for asset in job_assets(load_yaml_model(Recipe, ALL_FAMILIES))}

@@ -6,7 +6,7 @@ from tests.jobs.sample_data.example_data.test_example_data import server as serv
 from tests.pipelines.cli.test_cli_inspect import write
 from tests.pipelines.cli.test_cli_inspect_collection import resolve
 
-from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources.read import read_edits
 from nextscale.jobs.ingest.sources.settings import PairsSource
 from nextscale.jobs.sample_data.example_data.datasets import PUBLISHED

@@ -12,7 +12,7 @@ from PIL import Image
 import nextscale
 from nextscale.assets.home.forgotten import Forgotten, add_forgotten
 from nextscale.infra.files.checked_tars import END_MARKER
-from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources.read import read_pictures
 from nextscale.jobs.ingest.sources.settings import FolderSource
 from nextscale.pipelines.cli.main import main

@@ -24,7 +24,7 @@ from nextscale.assets.planner.plan import materialize_stale
 from nextscale.infra.errors import UserError
 from nextscale.infra.outputs.document import format_id
 from nextscale.infra.outputs.manifest import read_manifest
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.cli.main import main
 from nextscale.pipelines.workspace.home import resume
 

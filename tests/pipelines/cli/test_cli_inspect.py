@@ -23,7 +23,7 @@ from nextscale.assets.graph import families_read, job_assets
 from nextscale.assets.selection import select
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
-from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources.settings import FolderSource, JsonlSource, PairsSource, Sources
 from nextscale.pipelines.cli.main import main
 

@@ -11,7 +11,7 @@ from tempfile import mkdtemp
 import pytest
 from tests.pipelines.cli.test_cli_inspect import CAT, JPEG, LAYOUTS, MESSAGES, line, parquet, write
 
-from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 
 SOMEBODY = 65534

@@ -15,7 +15,7 @@ from nextscale.assets.graph import families_read, job_assets
 from nextscale.assets.selection import select
 from nextscale.infra.config.yaml_model import load_yaml_model
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.cli.main import main
 from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
 

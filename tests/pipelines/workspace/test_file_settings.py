@@ -13,8 +13,8 @@ from nextscale.infra.config.yaml_model import _set
 from nextscale.infra.errors import UserError
 from nextscale.infra.notices import Notice
 from nextscale.infra.plugins.trust import is_trusted
-from nextscale.jobs.common.recipe.includes import SHIPPED, list_shipped_files, parse_recipe
-from nextscale.jobs.common.recipe.merge import get_value
+from nextscale.jobs.recipe.includes import SHIPPED, list_shipped_files, parse_recipe
+from nextscale.jobs.recipe.merge import get_value
 from nextscale.pipelines.cli.arguments.options import apply_folder
 from nextscale.pipelines.project import project_from_environment
 from nextscale.pipelines.workspace.recipes.drafting import start_draft

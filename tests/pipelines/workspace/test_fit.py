@@ -8,7 +8,7 @@ from tests.unfitted import begin, draft
 
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
-from nextscale.jobs.tokenize.tokenizer.check import check_tokenizer
+from nextscale.jobs.plan.preflight.tokenizer_checks import check_tokenizer
 from nextscale.model import hub
 from nextscale.pipelines.api.first_samples import split_samples_first
 from nextscale.pipelines.api.project import _keep_semantic_if_selected

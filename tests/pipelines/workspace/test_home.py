@@ -17,8 +17,7 @@ from nextscale.infra.config.yaml_model import load_yaml_model
 from nextscale.infra.errors import UserError
 from nextscale.infra.files.storage import list_files, publish_bytes, read_bytes
 from nextscale.jobs.common.models.exporting import write_exported
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.ingest.sources.discover import discover
+from nextscale.jobs.discovery.discover import discover
 from nextscale.jobs.ingest.sources.settings import (
     FolderSource,
     OneEdit,
@@ -29,6 +28,7 @@ from nextscale.jobs.ingest.sources.settings import (
     OneUnderstanding,
     Sources,
 )
+from nextscale.jobs.recipe import Recipe
 from nextscale.model.exports.exported import read_exported
 from nextscale.model.exports.folders import content_of
 from nextscale.model.exports.resolve import find_exported

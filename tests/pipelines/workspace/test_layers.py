@@ -20,8 +20,8 @@ from nextscale.infra.files import storage
 from nextscale.infra.notices import Notice
 from nextscale.infra.plugins.settings import plugins_in
 from nextscale.infra.plugins.trust import is_trusted
-from nextscale.jobs.common.recipe import includes
-from nextscale.jobs.common.recipe.merge import flatten, get_value
+from nextscale.jobs.recipe import includes
+from nextscale.jobs.recipe.merge import flatten, get_value
 from nextscale.pipelines.api.announcements import describe_unused_sources
 from nextscale.pipelines.project import load_recipe, project_from_environment
 from nextscale.pipelines.workspace.home import Workspace, resume

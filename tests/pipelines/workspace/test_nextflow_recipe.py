@@ -11,10 +11,10 @@ from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
 from nextscale.infra.notices import Notice
 from nextscale.jobs.common.models.settings import LANGUAGE_MODELS
-from nextscale.jobs.common.recipe.includes import SHIPPED
 from nextscale.jobs.plan.estimate.gpu_cards import Hardware, parse_card
 from nextscale.jobs.plan.preflight.language_model import require_main_memory, warn_of_high_rates
 from nextscale.jobs.plan.preflight.memory import check_memory, fit_job
+from nextscale.jobs.recipe.includes import SHIPPED
 from nextscale.model.scales import nearest
 from nextscale.pipelines.workspace.recipes.fit import draft_with_fit
 

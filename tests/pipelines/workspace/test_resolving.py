@@ -11,8 +11,8 @@ import pytest
 from tests.releases.resolved_recipes import Command, machine, write_images
 from tests.shipped_recipes import list_required_settings
 
-from nextscale.jobs.common.recipe.includes import list_shipped_files
 from nextscale.jobs.plan.estimate.settings import Records
+from nextscale.jobs.recipe.includes import list_shipped_files
 from nextscale.pipelines.migrate.stored_recipes import convert_stored_recipes
 from nextscale.pipelines.workspace.recipes.drafting import start_draft
 from nextscale.pipelines.workspace.recipes.facts import Facts, Machines

@@ -37,7 +37,7 @@ nextscale.model.transformer.__path__.insert(0, str(folder))
 from nextscale.jobs.common.fingerprints.places import as_compared
 from nextscale.jobs.common.models.configuration import apply_options
 from nextscale.pipelines.workspace.recipes.reading import read_recipe
-from nextscale.jobs.common.recipe.schema import recipe_schema
+from nextscale.jobs.recipe.schema import recipe_schema
 from nextscale.model.transformer.config import TransformerConfig
 
 found = {"keys": recipe_schema()["$defs"]["Model"]["properties"]}

@@ -54,7 +54,7 @@ from nextscale.jobs.curate.pictures.settings import (
 )
 from nextscale.jobs.curate.t2i import score as scoring
 from nextscale.jobs.curate.understanding import read
-from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources.settings import FolderSource
 from nextscale.jobs.ingest.sources.shards import publish_shards
 from nextscale.jobs.reinforce.prompts import Prompt

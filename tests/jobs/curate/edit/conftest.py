@@ -23,7 +23,7 @@ from nextscale.jobs.curate.edit.settings import (
     EditScoreSettings,
     EditSubsetSettings,
 )
-from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources.settings import SceneEditsSource, Source
 from nextscale.jobs.ingest.sources.shards import publish_shards
 

@@ -16,7 +16,7 @@ from nextscale.assets.home.project import Project
 from nextscale.assets.planner.plan import materialize_stale
 from nextscale.infra.config.settings import prepare_dagster_home
 from nextscale.infra.outputs.manifest import read_manifest
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.api.conservation import broken_links
 from nextscale.pipelines.project import load_recipe
 

@@ -30,7 +30,7 @@ from nextscale.jobs.curate.edit.documents import read_again
 from nextscale.jobs.curate.edit.score import score_row
 from nextscale.jobs.curate.edit.settings import EditCuration, EditFilters, EditLimits
 from nextscale.jobs.curate.originals import ShardRows
-from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources.read import read_edits
 from nextscale.jobs.ingest.sources.settings import UniWorldSource
 

@@ -22,9 +22,9 @@ from nextscale.infra.outputs.document import ImageSegment, TextSegment, format_i
 from nextscale.infra.outputs.manifest import Manifest, Output, read_manifest
 from nextscale.jobs.common.formats.curated_tars import tar_bytes
 from nextscale.jobs.common.media.images import decode
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.catalogue import CATALOGUE, read_catalogue
 from nextscale.jobs.curate.edit.settings import TASKS, EditCuration, SyntheticEdits
+from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.sample_data.scenes.truth import Truth
 from nextscale.jobs.sample_data.scenes.verify import verify
 

@@ -15,7 +15,7 @@ from nextscale.infra.job import JobSpec, Resources
 from nextscale.infra.outputs.manifest import Output
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.encoders.encoder import TrainedOn
-from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources.settings import SubjectSource
 from nextscale.jobs.ingest.sources.shards import publish_shards
 from nextscale.model.exports.text_loading import load_text

@@ -37,8 +37,8 @@ from nextscale.jobs.curate.subject.settings import (
     GroupSettings,
     SubjectType,
 )
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources import Record
-from nextscale.jobs.ingest.sources.discover import list_shards
 from nextscale.jobs.ingest.sources.settings import FolderSource, OmniCorpusSource
 from nextscale.jobs.ingest.sources.shards import Shard
 

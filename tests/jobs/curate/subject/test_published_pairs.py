@@ -23,7 +23,7 @@ from nextscale.jobs.curate.subject import score
 from nextscale.jobs.curate.subject.own import SubjectWords, Told, own_verdict
 from nextscale.jobs.curate.subject.settings import WORDS
 from nextscale.jobs.curate.t2i import score as t2i_score
-from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources.settings import FolderSource
 from nextscale.jobs.ingest.sources.shards import publish_shards
 

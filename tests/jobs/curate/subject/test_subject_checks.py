@@ -25,11 +25,11 @@ from nextscale.assets.curate.subject import (
 )
 from nextscale.infra.outputs.catalogue import BASE_FIELDS, Counts
 from nextscale.infra.outputs.manifest import FileEntry, Manifest, Output
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.pictures.settings import Duplicates, Filters
 from nextscale.jobs.curate.subject.rules import RULES
 from nextscale.jobs.curate.subject.settings import CandidateSettings, GroupSettings
 from nextscale.jobs.ingest.sources.settings import OmniCorpusSource, SceneAlbumsSource
+from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.project import load_recipe
 
 SIMILARITY = thresholds_hold(RULES)

@@ -23,7 +23,7 @@ from nextscale.jobs.curate.t2i.settings import (
     T2ICuration,
     TopicSettings,
 )
-from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources.settings import Source
 from nextscale.jobs.ingest.sources.shards import publish_shards
 

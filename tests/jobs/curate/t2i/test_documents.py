@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.curate.originals import ShardRows, plan_units, read_originals
-from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources.settings import FolderSource
 from nextscale.jobs.ingest.sources.shards import Shard
 

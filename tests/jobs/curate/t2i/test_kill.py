@@ -17,7 +17,7 @@ from nextscale.infra.job import JobSpec
 from nextscale.infra.outputs.manifest import Output
 from nextscale.jobs.curate.pictures.settings import Captions, ScoreSettings
 from nextscale.jobs.curate.t2i.settings import CaptionSettings, T2ICuration
-from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources.settings import ScenesSource
 from nextscale.jobs.ingest.sources.shards import publish_shards
 

@@ -19,9 +19,9 @@ from support import iter_documents
 
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.t2i.settings import T2ICuration
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources import record_table
 from nextscale.jobs.ingest.sources import settings as kinds
-from nextscale.jobs.ingest.sources.discover import list_shards
 from nextscale.jobs.ingest.sources.listings.uncounted_records import lost_records
 from nextscale.jobs.ingest.sources.read import read_records
 

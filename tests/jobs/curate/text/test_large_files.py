@@ -24,8 +24,8 @@ from text_curation import Curation
 
 from nextscale.infra.files import storage
 from nextscale.jobs.curate.catalogue import read_catalogue
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources import record_table
-from nextscale.jobs.ingest.sources.discover import list_shards
 from nextscale.jobs.ingest.sources.file_keys import FileKeys
 from nextscale.jobs.ingest.sources.importing import hash_job
 from nextscale.jobs.ingest.sources.listings.uncounted_records import lost_records

@@ -24,7 +24,7 @@ from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.pictures.settings import ScoreSettings
 from nextscale.jobs.curate.thinking import score, triplets
 from nextscale.jobs.curate.thinking.settings import ThinkingFilters, TripletSettings
-from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources.settings import (
     Mix,
     Source,

@@ -21,7 +21,7 @@ from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.understanding import check, dialogues
 from nextscale.jobs.curate.understanding.settings import CheckDialoguesSettings, Dialogues, DialoguesSettings
-from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources.settings import LlavaOneVisionSource
 from nextscale.jobs.ingest.sources.shards import publish_shards
 

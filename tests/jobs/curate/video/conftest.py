@@ -14,10 +14,10 @@ from nextscale.assets.curate import video
 from nextscale.infra.job import JobSpec, Resources, load_job
 from nextscale.infra.outputs.manifest import Output, read_manifest
 from nextscale.infra.reporter import Reporter, SilentReporter
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources.settings import VideoSource
 from nextscale.jobs.ingest.sources.shards import publish_shards
+from nextscale.jobs.recipe import Recipe
 from nextscale.pipelines.project import load_recipe
 
 Stages = dict[str, Published]

@@ -14,8 +14,8 @@ from nextscale.infra.files.storage import list_files
 from nextscale.jobs.curate.video.clips import Fetch, open_video, read_clips, split
 from nextscale.jobs.curate.video.score import clips_of
 from nextscale.jobs.curate.video.settings import SourceScores
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources import VideoRecord
-from nextscale.jobs.ingest.sources.discover import list_shards
 from nextscale.jobs.ingest.sources.read import read_videos
 from nextscale.jobs.ingest.sources.settings import KoalaSource, VideoFolderSource
 

@@ -20,9 +20,9 @@ from nextscale.infra.files.storage import list_files
 from nextscale.infra.outputs.document import ImageSegment, TextSegment
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.charts.style import MAX_BYTES
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.ingest.sources.settings import SceneVideosSource, VideoFolderSource
+from nextscale.jobs.recipe import Recipe
 
 FATES = {
     "cut off.mkv": None,

@@ -11,13 +11,13 @@ import pyarrow as pa
 import pytest
 from PIL import Image
 
-from nextscale.jobs.common.recipe.includes import list_shipped_files
 from nextscale.jobs.curate.pictures.measures import measure
 from nextscale.jobs.curate.pictures.settings import Duplicates
 from nextscale.jobs.curate.video.filter import decide
 from nextscale.jobs.curate.video.score import SCHEMA, judge_source_scores
 from nextscale.jobs.curate.video.settings import SourceScores, VideoFilters, VideoFilterSettings
 from nextscale.jobs.ingest.sources import VideoRecord
+from nextscale.jobs.recipe.includes import list_shipped_files
 from nextscale.pipelines.workspace.recipes.reading import read_recipe
 
 PAPER = read_recipe(str(list_shipped_files()["paper-7b"])).curation.video

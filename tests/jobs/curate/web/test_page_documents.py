@@ -11,7 +11,7 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.curate.originals import ShardRows
 from nextscale.jobs.curate.web.documents import build_documents
 from nextscale.jobs.curate.web.score import measure_page
-from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources.pages import parse
 from nextscale.jobs.ingest.sources.read import read_pages
 from nextscale.jobs.ingest.sources.settings import PageFolderSource

@@ -24,8 +24,8 @@ from nextscale.infra.files.storage import list_files
 from nextscale.infra.job import JobSpec, Resources
 from nextscale.infra.outputs.manifest import Output
 from nextscale.infra.reporter import SilentReporter
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.fetch.run import run
-from nextscale.jobs.ingest.sources.discover import list_shards
 from nextscale.jobs.ingest.sources.settings import Fetch, FetchSettings, Source
 from nextscale.jobs.ingest.sources.shards import publish_shards
 

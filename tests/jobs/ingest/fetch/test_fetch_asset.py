@@ -23,7 +23,6 @@ from nextscale.infra.files import storage
 from nextscale.infra.outputs.catalogue import count_rows
 from nextscale.infra.outputs.manifest import Manifest, Output, read_table
 from nextscale.jobs.common.models.settings import Model
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.ingest.fetch.outcome import LEDGER_SCHEMA
 from nextscale.jobs.ingest.sources.fetched import Link, picture_members, pictures_tar
 from nextscale.jobs.ingest.sources.settings import (
@@ -37,6 +36,7 @@ from nextscale.jobs.ingest.sources.settings import (
     Sources,
     without_fetch,
 )
+from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.tokenize.tokenizer.settings import Tokenizer, TokenizerStage
 from nextscale.model.levels import FrameLevel
 

@@ -18,8 +18,8 @@ from nextscale.infra.files import storage
 from nextscale.infra.files.storage import FileInfo
 from nextscale.infra.outputs.manifest import read_manifest, read_table
 from nextscale.jobs.curate.catalogue import read_catalogue
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources import Record
-from nextscale.jobs.ingest.sources.discover import list_shards
 from nextscale.jobs.ingest.sources.fetched import iter_pictures
 from nextscale.jobs.ingest.sources.read import read_pictures
 from nextscale.jobs.ingest.sources.settings import (

@@ -25,9 +25,9 @@ from nextscale.jobs.curate.video.interleave import Interleaver
 from nextscale.jobs.curate.video.originals import read_again
 from nextscale.jobs.curate.video.settings import DisFlow, InterleaveSettings, TrackSettings
 from nextscale.jobs.curate.video.track import Tracker
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.fetch.videos import fetch_video, list_unchecked_prefixes
 from nextscale.jobs.ingest.sources import VideoRecord
-from nextscale.jobs.ingest.sources.discover import list_shards
 from nextscale.jobs.ingest.sources.read import read_videos
 from nextscale.jobs.ingest.sources.settings import KoalaSource
 from nextscale.jobs.ingest.sources.shards import publish_shards

@@ -4,8 +4,8 @@ import json
 
 from nextscale.infra.files import storage
 from nextscale.infra.files.storage import list_files
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources import EditRecord
-from nextscale.jobs.ingest.sources.discover import list_shards
 from nextscale.jobs.ingest.sources.places import Root
 from nextscale.jobs.ingest.sources.read import read_records, reader_of
 

@@ -12,8 +12,8 @@ from PIL import Image
 from pydantic import TypeAdapter
 from tests.jobs.ingest.sources.listed_files import lines, put
 
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources import describe_text
-from nextscale.jobs.ingest.sources.discover import list_shards
 from nextscale.jobs.ingest.sources.read import read_records
 from nextscale.jobs.ingest.sources.settings import Sources
 

@@ -11,7 +11,7 @@ import pyarrow.parquet as pq
 import pytest
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources.fetched import pictures_tar
 from nextscale.jobs.ingest.sources.read import read_images, read_links, read_pictures
 from nextscale.jobs.ingest.sources.settings import (

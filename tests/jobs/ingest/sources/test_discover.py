@@ -14,8 +14,7 @@ from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
 from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.jobs.common.models.settings import Model
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.ingest.sources.discover import discover, inventory_of, list_shards, raw_output
+from nextscale.jobs.discovery.discover import discover, inventory_of, list_shards, raw_output
 from nextscale.jobs.ingest.sources.places import names_of, place_of
 from nextscale.jobs.ingest.sources.read import read_links, read_pictures
 from nextscale.jobs.ingest.sources.settings import (
@@ -30,6 +29,7 @@ from nextscale.jobs.ingest.sources.settings import (
     WebDatasetSource,
 )
 from nextscale.jobs.ingest.sources.shards import read_shards
+from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.tokenize.tokenizer.settings import Tokenizer, TokenizerStage
 from nextscale.model.levels import FrameLevel
 
@@ -157,7 +157,7 @@ def test_a_missing_bucket_is_one_clear_line(s3_root: str, tmp_path: Path) -> Non
 
 @pytest.mark.integration
 def test_discovery_is_light() -> None:
-    script = "import sys, nextscale.jobs.ingest.sources.discover as _; "
+    script = "import sys, nextscale.jobs.discovery.discover as _; "
     script += "print(*{'torch', 'ray', 'cv2'} & {*sys.modules})"
     done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
     assert done.stdout.strip() == ""
@@ -191,8 +191,8 @@ def test_a_file_that_was_not_readable_once_is_listed_whole_the_next_time(tmp_pat
         path.write_bytes(data)
         os.utime(path, times)
         # In a process of its own, as a daemon that starts again.
-        script = "import sys; from nextscale.jobs.common.recipe import Recipe\n"
-        script += "from nextscale.jobs.ingest.sources.discover import discover\n"
+        script = "import sys; from nextscale.jobs.recipe import Recipe\n"
+        script += "from nextscale.jobs.discovery.discover import discover\n"
         script += "discover(Recipe.model_validate_json(sys.argv[1]), sys.argv[2])"
         subprocess.run([warm_python(), "-c", script, plan.model_dump_json(), home], check=True)
         (shard,) = read_shards(raw_output(plan, home, "t2i", "t2i-0000"))
@@ -311,7 +311,7 @@ def test_what_is_left_out_is_said_once_where_families_share_a_source(
     (tmp_path / "in" / ".DS_Store").write_bytes(b"x")
     source = FolderSource(uri=str(tmp_path / "in"))
     plan = recipe(source).model_copy(update={"sources": Sources(t2i=source, subject=source)})
-    with caplog.at_level("INFO", "nextscale.jobs.ingest.sources.discover"):
+    with caplog.at_level("INFO", "nextscale.jobs.discovery.discover"):
         assert list(discover(plan, str(tmp_path / "home"))) == ["t2i", "subject"]
     (message,) = caplog.messages
     assert message.startswith(f"{tmp_path}/in: 2 files: 1 read, 1 ignored\n")

@@ -23,9 +23,9 @@ from tests.stand_in_stores import FAULTS, stand_in_stores
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import remote_file, storage
 from nextscale.jobs.curate.video.clips import split
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources import files, read
 from nextscale.jobs.ingest.sources import settings as kinds
-from nextscale.jobs.ingest.sources.discover import list_shards
 
 BLOCK = 40_000
 RANDOM = random.Random(0)

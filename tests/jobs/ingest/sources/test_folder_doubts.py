@@ -7,8 +7,8 @@ from web_pages import make_image, write_files
 
 from nextscale.jobs.curate.captions import fallback_caption
 from nextscale.jobs.curate.pictures.settings import Captions
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources.classes import drop_automatic_folders, is_descriptive
-from nextscale.jobs.ingest.sources.discover import list_shards
 from nextscale.jobs.ingest.sources.read import read_edits
 from nextscale.jobs.ingest.sources.settings import FolderSource
 from nextscale.jobs.ingest.sources.survey.doubts import list_guesses

@@ -17,7 +17,7 @@ from tests.unfitted import begin, draft
 from nextscale.assets.execution.sources import report_drops
 from nextscale.assets.home.locate import latest
 from nextscale.infra.outputs.formats import NewerFormatError
-from nextscale.jobs.ingest.sources.discover import discover, inventory_of, raw_outputs
+from nextscale.jobs.discovery.discover import discover, inventory_of, raw_outputs
 from nextscale.pipelines.cli.status import status
 from nextscale.pipelines.pages.app import create_app, open_site
 

@@ -14,7 +14,7 @@ import pytest
 from nextscale.infra.errors import UserError
 from nextscale.infra.files.storage import list_files
 from nextscale.infra.outputs.manifest import Output, read_table
-from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources.read import read_pictures, read_videos
 from nextscale.jobs.ingest.sources.readers import folder
 from nextscale.jobs.ingest.sources.settings import FolderSource, VideoFolderSource

@@ -9,8 +9,8 @@ import pytest
 from PIL import Image
 from tests.jobs.ingest.sources.listed_files import lines, put
 
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources import settings
-from nextscale.jobs.ingest.sources.discover import list_shards
 from nextscale.jobs.ingest.sources.read import list_names
 
 FILES, ROWS = 3, 4

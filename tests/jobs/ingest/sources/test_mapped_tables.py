@@ -11,7 +11,7 @@ from PIL import Image
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.curate.understanding import check
-from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources.read import read_records
 from nextscale.jobs.ingest.sources.settings import Sources
 from nextscale.jobs.ingest.sources.turns import parse_dialogue

@@ -17,8 +17,8 @@ from nextscale.infra.outputs.document import Document
 from nextscale.jobs.common.formats.schemas import from_row
 from nextscale.jobs.curate.catalogue import read_catalogue
 from nextscale.jobs.curate.text.behaviour import BEHAVIOUR
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources import Turn
-from nextscale.jobs.ingest.sources.discover import list_shards
 from nextscale.jobs.ingest.sources.read import read_texts
 from nextscale.jobs.ingest.sources.settings import MessagesSource, Mix, TextJsonlSource
 from nextscale.jobs.ingest.sources.survey.contents import contents_of

@@ -9,8 +9,8 @@ import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources import UNREADABLE
-from nextscale.jobs.ingest.sources.discover import list_shards
 from nextscale.jobs.ingest.sources.read import read_pictures
 from nextscale.jobs.ingest.sources.settings import FolderSource, ParquetSource, WebDatasetSource
 

@@ -10,7 +10,7 @@ import pytest
 from ingest.sources.listed_files import lines, put
 from PIL import Image
 
-from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources.read import read_records
 from nextscale.jobs.ingest.sources.settings import Sources
 from nextscale.jobs.ingest.sources.survey.proposal import propose

@@ -5,7 +5,7 @@ import base64
 import pytest
 from web_pages import format_page, make_image, make_text, read_folder, write_files
 
-from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources.settings import PageFolderSource
 from nextscale.jobs.ingest.sources.survey import reading
 

@@ -16,7 +16,7 @@ from web_pages import format_page, make_image, make_text, write_files
 from web_pages import read_folder as read_page_folder
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources.read import read_edits, read_pages, read_records
 from nextscale.jobs.ingest.sources.settings import FolderSource, WebDatasetSource
 from nextscale.jobs.ingest.sources.survey.reading import read_folder

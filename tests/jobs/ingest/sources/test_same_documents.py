@@ -23,7 +23,7 @@ from nextscale.jobs.curate.edit.settings import EditLimits
 from nextscale.jobs.curate.originals import ShardRows
 from nextscale.jobs.curate.understanding import check, dialogues
 from nextscale.jobs.curate.understanding.settings import Dialogues
-from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources.read import read_records
 from nextscale.jobs.ingest.sources.settings import Sources
 

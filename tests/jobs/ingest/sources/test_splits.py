@@ -22,8 +22,8 @@ from tests.jobs.ingest.sources.split_layouts import (
 )
 
 from nextscale.infra.errors import UserError
+from nextscale.jobs.discovery.discover import discover, inventory_of, list_shards, raw_outputs
 from nextscale.jobs.ingest.sources.classes import find_classes
-from nextscale.jobs.ingest.sources.discover import discover, inventory_of, list_shards, raw_outputs
 from nextscale.jobs.ingest.sources.read import read_links
 from nextscale.jobs.ingest.sources.survey.scan import scan, tree_of
 from nextscale.jobs.ingest.sources.survey.setting import Setting

@@ -11,10 +11,10 @@ import pytest
 from small_project import small_recipe
 from tests.waiting import wait_until
 
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.ingest.sources.discover import discover, raw_outputs
+from nextscale.jobs.discovery.changes import changes_of
+from nextscale.jobs.discovery.discover import discover, raw_outputs
 from nextscale.jobs.ingest.sources.listings import stamps
-from nextscale.jobs.ingest.sources.listings.changes import changes_of
+from nextscale.jobs.recipe import Recipe
 
 TIME = (1.7e9, 1.7e9)
 

@@ -14,8 +14,8 @@ from ingest.sources.test_mapped_tables import EDIT, TALK, parquet, png, reasons,
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files.storage import file_info
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.generate.prompt_files import read_prompt_file
-from nextscale.jobs.ingest.sources.discover import list_shards
 from nextscale.jobs.ingest.sources.read import read_links
 from nextscale.jobs.ingest.sources.survey.contents import contents_of
 from nextscale.jobs.ingest.sources.text_files import workbooks

@@ -9,10 +9,10 @@ import pytest
 from tests.pipelines.inbox import encode_image
 from tests.unfitted import begin
 
-from nextscale.jobs.ingest.sources import discover as discovery
-from nextscale.jobs.ingest.sources.discover import discover, raw_outputs
+from nextscale.jobs.discovery import discover as discovery
+from nextscale.jobs.discovery.changes import changes_of
+from nextscale.jobs.discovery.discover import discover, raw_outputs
 from nextscale.jobs.ingest.sources.listings import source_state
-from nextscale.jobs.ingest.sources.listings.changes import changes_of
 from nextscale.jobs.ingest.sources.shards import read_shards
 from nextscale.jobs.plan.estimate.sources import survey
 

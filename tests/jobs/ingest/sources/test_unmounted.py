@@ -9,7 +9,7 @@ from tests.jobs.ingest.sources.listed_files import lines, put
 from tests.jobs.ingest.sources.test_discover import recipe
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.ingest.sources.discover import discover, raw_outputs
+from nextscale.jobs.discovery.discover import discover, raw_outputs
 from nextscale.jobs.ingest.sources.settings import FolderSource, Sources
 
 LOST = "this folder of the source has lost all its files"

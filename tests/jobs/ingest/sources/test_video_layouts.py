@@ -10,8 +10,8 @@ from nextscale.infra.errors import UserError
 from nextscale.jobs.curate.video.clips import read_clips
 from nextscale.jobs.curate.video.score import clips_of
 from nextscale.jobs.curate.video.settings import SourceScores
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources import UNREADABLE
-from nextscale.jobs.ingest.sources.discover import list_shards
 from nextscale.jobs.ingest.sources.read import read_pictures, read_videos
 from nextscale.jobs.ingest.sources.settings import FolderSource, VideoFolderSource
 

@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from nextscale.infra.files.storage import FileInfo
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources import VideoRecord
-from nextscale.jobs.ingest.sources.discover import list_shards
 from nextscale.jobs.ingest.sources.read import read_videos
 from nextscale.jobs.ingest.sources.readers import videos
 from nextscale.jobs.ingest.sources.readers.videos import FULL

@@ -10,8 +10,8 @@ import pytest
 
 from nextscale.infra.errors import UserError
 from nextscale.infra.files import storage
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources import VideoRecord
-from nextscale.jobs.ingest.sources.discover import list_shards
 from nextscale.jobs.ingest.sources.read import read_videos
 from nextscale.jobs.ingest.sources.settings import KoalaSource, OmniCorpusYtSource, VideoListSource
 

@@ -17,7 +17,6 @@ import torch.distributed as dist
 from tests.model.tokenizer import var_reference
 from tests.platforms import require_cuda_build
 
-from nextscale.jobs.common.recipe.includes import list_shipped_files
 from nextscale.jobs.common.training.optimizers.deepspeed_setup import import_deepspeed
 from nextscale.jobs.common.training.optimizers.engine import start_engine
 from nextscale.jobs.common.training.process_group import ALONE
@@ -32,6 +31,7 @@ from nextscale.jobs.plan.estimate.training_memory import (
     TransformerTraining,
     count_transformer_parameters,
 )
+from nextscale.jobs.recipe.includes import list_shipped_files
 from nextscale.jobs.tokenize.tokenizer.gradient import GradientAccumulator
 from nextscale.model.inference.settings import Sampling
 from nextscale.model.levels import Level

@@ -15,8 +15,8 @@ from tests.shipped_recipes import ALL_FAMILIES
 from nextscale.infra.errors import UserError
 from nextscale.infra.notices import Notice
 from nextscale.jobs.common.models.load import load_transformer
-from nextscale.jobs.common.recipe.includes import list_shipped_files
 from nextscale.jobs.plan.preflight.start_models import check_starts
+from nextscale.jobs.recipe.includes import list_shipped_files
 from nextscale.model.exports.folders import find_weights
 from nextscale.pipelines.workspace.recipes.reading import read_recipe
 

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from PIL import Image
 
 from nextscale.jobs.curate.edit.settings import TASKS
-from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources.read import read_edits
 from nextscale.jobs.ingest.sources.settings import EditTask, SceneEditsSource
 from nextscale.jobs.sample_data.scenes.draw import draw

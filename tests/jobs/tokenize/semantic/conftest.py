@@ -15,7 +15,7 @@ from nextscale.jobs.curate.pictures.settings import Duplicates, Filters, ScoreSe
 from nextscale.jobs.curate.t2i import filter as filter_job
 from nextscale.jobs.curate.t2i import score as score_job
 from nextscale.jobs.curate.t2i.settings import FilterSettings
-from nextscale.jobs.ingest.sources.discover import list_shards
+from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources.settings import ScenesSource, Source
 from nextscale.jobs.ingest.sources.shards import publish_shards
 from nextscale.jobs.tokenize.semantic.dataset import Drop

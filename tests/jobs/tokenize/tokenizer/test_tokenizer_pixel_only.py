@@ -15,8 +15,8 @@ from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.media.tensors import to_tensor
 from nextscale.jobs.common.models.load import load_tokenizer
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.tokenize.tokenizer.check import check_tokenizer
+from nextscale.jobs.plan.preflight.tokenizer_checks import check_tokenizer
+from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.tokenize.tokenizer.pretrained import config_of
 
 SIZES = {"codebook_size": 50, "pixel_width": 4, "stem": 4, "multipliers": [1, 2], "decoder_blocks": 0}

@@ -24,10 +24,10 @@ from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.infra.reporter import SilentReporter
 from nextscale.jobs.common.fingerprints.pins import apply_pins
 from nextscale.jobs.common.models.load import load_tokenizer, load_transformer, new_transformer
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.common.recipe.includes import list_shipped_files
 from nextscale.jobs.plan.preflight.model_checks import check_models
-from nextscale.jobs.tokenize.tokenizer.check import check_tokenizer
+from nextscale.jobs.plan.preflight.tokenizer_checks import check_tokenizer
+from nextscale.jobs.recipe import Recipe
+from nextscale.jobs.recipe.includes import list_shipped_files
 from nextscale.jobs.tokenize.tokenizer.pretrained import config_of
 from nextscale.model.exports.folders import find_weights
 from nextscale.pipelines.workspace.recipes.reading import read_recipe

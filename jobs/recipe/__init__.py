@@ -40,12 +40,6 @@ from nextscale.jobs.benchmarks.decontamination.settings import Dataset
 from nextscale.jobs.benchmarks.settings import Benchmarks
 from nextscale.jobs.common.models.card_settings import Card
 from nextscale.jobs.common.models.settings import Model
-from nextscale.jobs.common.recipe.code_revisions import CodeRevisions
-from nextscale.jobs.common.recipe.fit_section import FitSection
-from nextscale.jobs.common.recipe.implied import fill_implied_defaults
-from nextscale.jobs.common.recipe.includes import Includes
-from nextscale.jobs.common.recipe.nightly_section import Nightly
-from nextscale.jobs.common.recipe.variants_section import Seeds, Variants
 from nextscale.jobs.common.training.checkpoints.settings import BEST
 from nextscale.jobs.common.vlm.settings import SourceText, VlmSettings
 from nextscale.jobs.curate.edit.settings import EditCuration
@@ -65,6 +59,12 @@ from nextscale.jobs.evaluate.tasks.settings import TaskEvaluation
 from nextscale.jobs.generate.replay.settings import Replay, ReplayTexts
 from nextscale.jobs.ingest.sources.settings import Mix, Sources
 from nextscale.jobs.plan.estimate.settings import Records
+from nextscale.jobs.recipe.code_revisions import CodeRevisions
+from nextscale.jobs.recipe.fit_section import FitSection
+from nextscale.jobs.recipe.implied import fill_implied_defaults
+from nextscale.jobs.recipe.includes import Includes
+from nextscale.jobs.recipe.nightly_section import Nightly
+from nextscale.jobs.recipe.variants_section import Seeds, Variants
 from nextscale.jobs.reinforce.settings import NAME as RL
 from nextscale.jobs.reinforce.settings import Reinforcement
 from nextscale.jobs.tokenize.diffusion.settings import Diffusion

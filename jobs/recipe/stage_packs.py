@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.pack.settings import Rebalancing
+from nextscale.jobs.recipe import Recipe
 
 
 def find_rebalancing(recipe: Recipe, stage: str) -> Rebalancing | None:

@@ -6,11 +6,11 @@ from collections.abc import Mapping
 from dataclasses import dataclass
 
 from nextscale.infra.outputs.document import Family
-from nextscale.jobs.common.recipe import Recipe
-from nextscale.jobs.ingest.sources.discover import list_drops, raw_outputs, read_source_state
+from nextscale.jobs.discovery.discover import list_drops, raw_outputs, read_source_state
 from nextscale.jobs.ingest.sources.listings.entries import facts_of
 from nextscale.jobs.ingest.sources.listings.stamps import parse_version
 from nextscale.jobs.ingest.sources.shards import Shard, read_shards
+from nextscale.jobs.recipe import Recipe
 
 _Files = dict[str, object]
 

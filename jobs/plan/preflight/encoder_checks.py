@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from nextscale.infra.errors import UserError
 from nextscale.jobs.common.encoders.encoder_kind import FIX, SEMANTIC_SETTING, published_config
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.pictures.settings import EmbedSettings, TransformersEmbedder
 from nextscale.jobs.curate.t2i.settings import TopicSettings
+from nextscale.jobs.recipe import Recipe
 from nextscale.model.exports.errors import blame_setting
 
 

@@ -17,7 +17,7 @@ from nextscale.infra.config.safe_yaml import copy_values
 from nextscale.infra.errors import UserError
 from nextscale.jobs.common.fingerprints.baseline import BASELINE
 
-SHIPPED = Path(__file__).parents[3] / "pipelines" / "recipes"
+SHIPPED = Path(__file__).parents[2] / "pipelines" / "recipes"
 """The folder of the recipes that come with the package."""
 
 KEY = "include"

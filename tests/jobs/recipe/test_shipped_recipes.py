@@ -9,8 +9,8 @@ from tests.published import SD_VAE
 from tests.shipped_recipes import UNIFIED, list_required_settings
 from tests.unfitted import draft
 
-from nextscale.jobs.common.recipe.includes import list_shipped_files
 from nextscale.jobs.plan.estimate.network_sizes import tokenizer_shapes
+from nextscale.jobs.recipe.includes import list_shipped_files
 from nextscale.model.scales import level_schedules
 from nextscale.model.text import load_text_tokenizer
 from nextscale.model.transformer.config import TransformerConfig

@@ -17,7 +17,7 @@ from pydantic import BaseModel
 from nextscale.infra.config.safe_yaml import copy_values
 from nextscale.infra.config.yaml_model import _parse_override_value, _set, _split
 from nextscale.jobs.common.fingerprints.baseline import KeptDefaults
-from nextscale.jobs.common.recipe.defaults import find_default
+from nextscale.jobs.recipe.defaults import find_default
 
 LayerName = Literal["default", "file", "base model", "fit", "user", "derived"]
 Values = dict[str, Any]

@@ -10,7 +10,7 @@ from pydantic import BaseModel
 from nextscale.infra.config.section import TAGS, default_to_json, get_default
 from nextscale.infra.config.yaml_model import _has_tag
 from nextscale.jobs.common.fingerprints.baseline import KeptDefaults
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 
 
 def find_default(values: Any, key: str, kept: KeptDefaults | None = None) -> Any:

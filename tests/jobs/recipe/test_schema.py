@@ -10,7 +10,7 @@ from nextscale.infra.config import safe_yaml
 from nextscale.infra.errors import UserError
 from nextscale.pipelines.workspace.recipes.reading import read_recipe
 
-RECIPES = Path(__file__).parents[4] / "pipelines/recipes"
+RECIPES = Path(__file__).parents[3] / "pipelines/recipes"
 SCHEMA = json.loads((RECIPES / "recipe.schema.json").read_text())
 SMALLEST = """
 name: small

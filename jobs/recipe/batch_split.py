@@ -11,8 +11,8 @@ import math
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.vlm.settings import VlmSettings
+from nextscale.jobs.recipe import Recipe
 from nextscale.jobs.reinforce.settings import Reinforcement, _reward_gpus
 from nextscale.jobs.train.settings import Stage
 

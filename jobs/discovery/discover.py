@@ -37,7 +37,6 @@ from nextscale.infra.outputs.formats import require_format, require_json_format
 from nextscale.infra.outputs.manifest import MANIFEST, Manifest, Output, digest, fingerprint
 from nextscale.infra.system.terminal_text import printable
 from nextscale.jobs.common.fingerprints.places import as_compared
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.ingest.sources import is_text
 from nextscale.jobs.ingest.sources.listings.changed_files import is_missing_file
 from nextscale.jobs.ingest.sources.listings.entries import facts_of
@@ -61,6 +60,7 @@ from nextscale.jobs.ingest.sources.survey.inventory import (
 from nextscale.jobs.ingest.sources.survey.scan import Scan, scan, tree_of
 from nextscale.jobs.ingest.sources.survey.setting import Setting
 from nextscale.jobs.ingest.sources.survey.tree import Tree
+from nextscale.jobs.recipe import Recipe
 
 VERSION = "2"
 

@@ -7,8 +7,8 @@ import pytest
 from tests.unfitted import begin
 
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.recipe import includes
-from nextscale.jobs.common.recipe.includes import parse_recipe
+from nextscale.jobs.recipe import includes
+from nextscale.jobs.recipe.includes import parse_recipe
 from nextscale.pipelines.workspace.recipes.drafting import start_draft
 from nextscale.pipelines.workspace.recipes.reading import read_recipe
 

@@ -20,8 +20,8 @@ from pydantic_core import core_schema
 
 from nextscale.infra.config.section import TAGS, default_to_json
 from nextscale.jobs.common.models.settings import Model
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.curate.scores.builtin_settings import BUILTINS, PREFIX
+from nextscale.jobs.recipe import Recipe
 from nextscale.model.transformer import config
 
 Schema = dict[str, Any]

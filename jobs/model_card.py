@@ -16,11 +16,11 @@ from nextscale import __version__
 from nextscale.infra.outputs.manifest import read_manifest
 from nextscale.infra.system.url_secrets import remove_url_secrets
 from nextscale.jobs.common.models.card_settings import Card
-from nextscale.jobs.common.recipe import Recipe
 from nextscale.jobs.common.training.checkpoints.reading import continued_runs
 from nextscale.jobs.common.training.reporting.progress import read_progress
 from nextscale.jobs.common.training.reporting.run_files import measurements
 from nextscale.jobs.evaluate.metrics_table import as_markdown
+from nextscale.jobs.recipe import Recipe
 from nextscale.model.exports.exported import Exported, Training
 from nextscale.model.exports.shipped_models import find_shipped
 from nextscale.model.hub import is_hub_name, split_name

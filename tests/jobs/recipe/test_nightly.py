@@ -11,7 +11,7 @@ from small_project import small_recipe
 
 from nextscale.assets.graph import job_assets
 from nextscale.infra.errors import UserError
-from nextscale.jobs.common.recipe.nightly_section import Nightly
+from nextscale.jobs.recipe.nightly_section import Nightly
 
 
 @pytest.mark.parametrize(

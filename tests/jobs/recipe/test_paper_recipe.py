@@ -7,7 +7,7 @@ import pytest
 from nextscale.assets.graph import job_assets
 from nextscale.assets.train import training
 from nextscale.infra.config.yaml_model import load_yaml_model
-from nextscale.jobs.common.recipe import Recipe
+from nextscale.jobs.recipe import Recipe
 from nextscale.model.scales import nearest
 from nextscale.pipelines.cli.plan import _describe_unused_families
 from nextscale.pipelines.workspace.recipes.drafting import SHIPPED
