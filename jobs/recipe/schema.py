@@ -47,7 +47,12 @@ def recipe_schema(recipe: type[BaseModel] = Recipe) -> Schema:
         for name, options in BUILTINS.items()
     ]
     root = schema["$defs"].pop(recipe.__name__)
-    return {"$schema": _SchemaGenerator.schema_dialect, **root, **schema}
+    # Pydantic's order of the definitions depends on which sections were imported first.
+    return {
+        "$schema": _SchemaGenerator.schema_dialect,
+        **root,
+        "$defs": dict(sorted(schema["$defs"].items())),
+    }
 
 
 def editor_schema() -> Schema:

@@ -4,7 +4,7 @@ The formats are Parquet and Arrow (`tabular/columnar.py`), JSON, and delimited t
 workbooks (`text_files/`). A kind of source only maps the cells of a `TableRow` to a record.
 
 A row's name is its file and its position: the index of the row in Parquet, Arrow and workbooks, or else its
-offset in bytes. Names enter the ids of records, so they must never change.
+offset in bytes. The id of an unreadable row comes from its name, and that of any other row from its content.
 """
 
 from __future__ import annotations
