@@ -82,7 +82,7 @@ def shrink_recipe(folder):
     settings |= {"curation.t2i.main_subject": None, "curation.video.flow": {"kind": "dis"}}
     settings |= {"reinforcement": None, "family_evaluation": None, "metrics": None, "evaluation.stages": []}
     # A third frame would take 4 GB for the attention mask of a CPU.
-    settings |= {"curation.video.max_frames": 2, "tokenizer_evaluation.pictures": 1}
+    settings |= {"curation.video.max_frames": 2, "tokenizer_evaluation.pictures": 2}
     for name, stage in chosen.stages.items():
         own = {"steps": 1, "workers": 2, "packs_per_step": 2, "zero_stage": 2, "gradient_checkpointing": True}
         own["packing"] = to_json(stage.packing) | {"min_held_out": 1, "max_packs": 4}

@@ -49,7 +49,7 @@ from nextscale.jobs.ingest.sources.readers.messages import parse_rendered_chat
 from nextscale.jobs.ingest.sources.record_table import RecordTable, has_table
 from nextscale.jobs.ingest.sources.selection.rows import RowSelector, cells_of, reject_left_out
 from nextscale.jobs.ingest.sources.settings import Listed, OneSource, Source, UrlSource, fetch_of, part_of
-from nextscale.jobs.ingest.sources.shards import Shard, is_piece
+from nextscale.jobs.ingest.sources.shards import Shard, cut_shard, get_cut, is_piece
 from nextscale.jobs.ingest.sources.table_reader import iter_table
 
 _MODULES: dict[str, type[Any] | tuple[type[Any], ...]] = {
@@ -247,14 +247,14 @@ def sample_cells(source: Listed, shard: Shard) -> Iterator[Mapping[str, Any]]:
 
 
 def take_first_records(source: Listed, shards: Iterable[Shard], limit: int) -> Iterator[Shard]:
-    """Yield the located shards with the first records of each split. `records` says how many each gives."""
+    """Yield the located shards with the first records of each split. The last one is cut short."""
     taken = Counter[str]()
     for shard in shards:
         split = facts_of(shard.files[0]).get("split", "")
         if left := limit - taken[split]:
             found = shard.records or sum(1 for _ in _read_listed(cast(OneSource, source), shard, 0))
             taken[split] += min(found, left)
-            yield replace(shard, records=min(found, left))
+            yield cut_shard(shard, left) if found > left else shard
 
 
 def has_changed_files(source: Source, shard: Shard) -> bool:
@@ -291,7 +291,7 @@ def _read_listed(source: OneSource, shard: Shard, max_bytes: int) -> Iterator[Dr
         if isinstance(source, UrlSource)
         else reader.read_drafts(source, shard, max_bytes)
     )
-    return islice(drafts, source.limit and (shard.records or source.limit))
+    return islice(drafts, source.limit and (shard.records or get_cut(shard) or source.limit))
 
 
 def _keep_wanted(drafts: Iterator[Draft], wanted: frozenset[str] | None) -> Iterator[Draft]:

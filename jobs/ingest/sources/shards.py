@@ -174,3 +174,18 @@ def is_piece(shard: Shard) -> bool:
 def get_listed_name(name: str) -> str:
     """Return the name of the listed shard that a piece belongs to. Other shards' names stay as they are."""
     return _PIECE.sub("", name)
+
+
+def cut_shard(shard: Shard, records: int) -> Shard:
+    """Return a shard with only its first records.
+
+    An uncounted shard stays uncounted, because a video gives several clips. Its name then states the cut.
+    """
+    return (
+        replace(shard, records=records) if shard.records else replace(shard, name=f"{shard.name}-n{records}")
+    )
+
+
+def get_cut(shard: Shard) -> int | None:
+    """Return the number of records after which `cut_shard` has cut an uncounted shard, if it has."""
+    return int(found[1]) if (found := re.search(r"-n(\d+)\Z", shard.name)) else None

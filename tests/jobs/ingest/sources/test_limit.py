@@ -3,11 +3,13 @@
 import io
 import tarfile
 
+import numpy as np
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
 from PIL import Image
 from tests.jobs.ingest.sources.listed_files import lines, put
+from tests.jobs.made_videos import make_video
 
 from nextscale.jobs.discovery.discover import list_shards
 from nextscale.jobs.ingest.sources import settings
@@ -63,6 +65,13 @@ def test_a_limit_gives_the_first_records(tmp_path, write, kind, options):
     assert len(every) == FILES * ROWS
     for limit in (1, ROWS, ROWS + 2, 100):
         assert names_of(kind(uri=str(tmp_path), limit=limit, **options)) == every[:limit]
+
+
+def test_a_limit_leaves_the_clips_of_videos_uncounted(tmp_path):
+    put(tmp_path, {f"{number}.mp4": make_video([np.zeros((32, 32, 3), np.uint8)] * 2) for number in range(3)})
+    source = settings.VideoFolderSource(uri=str(tmp_path), limit=2)
+    (shard,) = list_shards("video", source)
+    assert (shard.records, list(list_names(source, shard))) == (0, ["0.mp4", "1.mp4"])
 
 
 def test_a_large_test_split_does_not_use_up_the_limit(tmp_path):
