@@ -3,7 +3,7 @@
     python -m bench.nextflow.chat_markers PROSE
 
 SmolLM2-135M trains on the study's shapes and on its own texts, with the settings of `sft` on a CPU, in three
-ways that share their data and seeds. PROSE is as for `score.py`. This takes about 20 minutes on one core.
+ways that share their data and seeds. PROSE is as for `score.py`. This takes about 35 minutes on one core.
 """
 
 from __future__ import annotations
