@@ -127,7 +127,7 @@ def test_the_prompts_are_the_captions_of_the_images_that_were_not_held_out(run, 
 
 def test_plan_export_and_the_web_ui_know_the_comparison(run, command, tmp_path):
     result, _ = run
-    assert COMPARISON in command("plan", "--set", "reinforcement.compare.samples=5")
+    assert COMPARISON in command("plan", "--verbose", "--set", "reinforcement.compare.samples=5")
     command("export", "-o", str(tmp_path / "model"))
     assert "| rl |" in (tmp_path / "model/README.md").read_text()
     with dg.DagsterInstance.local_temp() as instance, open_site(result.home, instance) as site:

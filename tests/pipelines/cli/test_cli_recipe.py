@@ -109,5 +109,5 @@ def test_a_plan_counts_the_images_of_its_folder(in_process, tmp_path):
     (tmp_path / "data").mkdir()
     for number in range(3):
         Image.effect_noise((200, 200), 40 + number).save(tmp_path / f"data/{number}.png")
-    done = in_process("plan", "data", "--recipe", "finetune")
+    done = in_process("plan", "data", "--recipe", "finetune", "--verbose")
     assert re.search(r"^t2i/scored +3 ", done.stdout, re.MULTILINE), done.stdout + done.stderr
