@@ -90,14 +90,6 @@ def timed(call: Call, device: str) -> float:
     return time.perf_counter() - start
 
 
-def peak_mib() -> int:
-    """Return the peak resident memory of this process, in MiB.
-
-    This reads `VmHWM`, because `ru_maxrss` starts at the value of the parent process.
-    """
-    return int(re.findall(r"VmHWM:\s*(\d+)", Path("/proc/self/status").read_text())[0]) >> 10
-
-
 def hardware() -> dict[str, Any]:
     """Return the processor's name, the number of cores available to this process, and the RAM in GiB."""
     memory = os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES") / 2**30

@@ -26,8 +26,6 @@ from nextscale.jobs.generate.generator import load_generator
 PACKAGES = ["dagster", "deepspeed", "ray", "torch", "transformers"]
 TASKS = "evaluation/sft/tasks"
 
-_ROOT = Path(__file__).parents[2]
-_SOURCE_FOLDERS = ("assets", "infra", "jobs", "model", "pipelines", "src")
 _COMMAND = Path(sys.executable).parent / "nextscale"
 
 
@@ -86,16 +84,6 @@ def score_shuffled_instructions(home: str) -> dict[str, float]:
             results = solve_examples(generator, shuffled, recipe.evaluation.sampling)
             scores[task.name] = fmean(one.check(result) for one, result in zip(tests, results, strict=True))
     return scores
-
-
-def export_commit(commit: str, folder: Path) -> Path:
-    """Write the source folders of a commit into a new folder, and return that folder."""
-    folder.mkdir()
-    archive = subprocess.run(
-        ["git", "archive", commit, *_SOURCE_FOLDERS], cwd=_ROOT, capture_output=True, check=True
-    )
-    subprocess.run(["tar", "-x"], cwd=folder, input=archive.stdout, check=True)
-    return folder
 
 
 def status(home: str) -> str:

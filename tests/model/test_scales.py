@@ -99,8 +99,8 @@ def test_grids_start_with_one_cell_and_grow(grids: tuple[Grid, ...]) -> None:
 
 
 def test_wrong_arguments_are_refused() -> None:
-    with pytest.raises(ValueError, match="not 19"):
-        table14(19)
+    with pytest.raises(ValueError, match="not 20"):
+        table14(20)
     with pytest.raises(ValueError, match="0x5"):
         nearest(table14(12), 0, 5)
     with pytest.raises(ValueError, match="table14"):

@@ -132,11 +132,6 @@ class Comparison:
         """Return the families and metrics in which a model is better or worse than the baseline."""
         return summarise_verdicts(self.families, model)
 
-    def curves_by_variant(self, asset: str, name: str) -> dict[str, list[Curve]]:
-        """Return one training curve, such as the loss, for each variant and each of its finished seeds."""
-        found = self.curves.get(asset, {}).get(name, {})
-        return {variant: list(found.get(variant, {}).values()) for variant in self.variants}
-
     def as_json(self) -> dict[str, Any]:
         """Return the seeds, variants and metrics as a JSON-serialisable dict, without curves and samples."""
 
