@@ -29,7 +29,7 @@ PLAIN = Command(None, ())
 UNSAFE = {"vlm.api_key", "curation.redact"}
 """The keys of the shipped recipes whose defaults no home keeps."""
 
-CHANGED_FOR_NEW_HOMES = {"": ("vlm.batch_size",)}
+CHANGED_FOR_NEW_HOMES = {"": ("vlm.batch_size",), "unified": ("stages",)}
 """The keys in which a new home may differ from one of the last release, by a pattern for the case's name."""
 
 
