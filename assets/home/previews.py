@@ -45,5 +45,5 @@ def open_previews(project: Project, asset: JobAsset, folder: str) -> dict[str, s
             for name, image in list(draw(folder, inputs, {*map(parse_id, forgotten)})):
                 output.picture(name, image)
         except (UserError, OSError, KeyError) as error:  # A purge removes thumbnails, but keeps their rows.
-            logging.getLogger(__name__).warning("%s: the previews cannot be drawn: %s", folder, error)
+            logging.getLogger(__name__).warning("%s: the previews cannot be rendered: %s", folder, error)
         return output.pictures()
