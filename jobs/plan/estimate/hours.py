@@ -132,6 +132,8 @@ def estimate(work: Work, cluster: Cluster, rates: Rates) -> Estimate:
     warm_up = rate.warm_up * min(cores, work.jobs * work.workers)
     cpu_hours = (need.core + work.jobs * start + warm_up) / 3600
     gpu_hours = (need.gpu + need.answering) / 3600
+    if limits["writing"] < seconds / 2:  # A faster disk would not shorten a job that mostly starts up.
+        del limits["writing"]
     return Estimate(
         asset=step.key,
         records=work.records,
